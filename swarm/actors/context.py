@@ -31,6 +31,7 @@ from swarm.model.states import Availability
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
+from swarm.plan.firewalls.facts import Denial, InboundPort
 from swarm.plan.ingress.directory import IngressDirectory
 from swarm.plan.usage import UsageTracker
 from swarm.ports.clock import Clock
@@ -351,6 +352,10 @@ class NodePorts(Protocol):
         """Resolve and contact the service `name` from the network namespace of `process`. Return the reason for the
         failure, or an empty string on success.
         """
+        ...
+
+    async def find_firewall_denials(self, ports: Sequence[InboundPort]) -> tuple[Denial, ...]:
+        """Return those of the ports that the host's own firewalls close. May raise `LinkError`."""
         ...
 
     async def check_machine(self, state: StateDir) -> MachineFacts:

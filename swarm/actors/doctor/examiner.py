@@ -35,6 +35,8 @@ from swarm.plan.doctor.facts import (
     ServiceDnsName,
     ServiceFacts,
 )
+from swarm.plan.firewalls.facts import Denial
+from swarm.ports.network.tools import LinkError
 from swarm.ports.volumes.storage import PruneGuard, VolumeError
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.turn import Turn
@@ -258,12 +260,19 @@ class Examiner(Actor):
                 return await executor.why_no_image(probe_endpoint)
             return ""
 
-        async with self._measurement_lock:
-            return ServiceFacts(
-                await map_concurrently(request.doors, probe_port),
-                await map_concurrently(request.names, probe_name),
-                await map_concurrently(request.images, probe_image),
-            )
+        denials: list[Denial] = []
+
+        async def check_firewall() -> None:
+            with trio.move_on_after(HOST_CHECK_TIMEOUT_S), suppress(LinkError):
+                denials.extend(await ports.find_firewall_denials(request.inbound))
+
+        async with self._measurement_lock, trio.open_nursery() as nursery:
+            if request.inbound:
+                nursery.start_soon(check_firewall)
+            doors = await map_concurrently(request.doors, probe_port)
+            names = await map_concurrently(request.names, probe_name)
+            images = await map_concurrently(request.images, probe_image)
+        return ServiceFacts(doors, names, images, tuple(denials))
 
 
 async def map_concurrently(

@@ -23,9 +23,11 @@ from swarm.model.objects import Service, Task
 from swarm.model.published_ports import list_ingress_ports
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import PortProtocol, TaskState
+from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.doctor.address_findings import has_lost_address
 from swarm.plan.doctor.facts import Finding, ProbeEndpoint, ServiceDnsName, TimedNodeFacts
+from swarm.plan.doctor.firewall_findings import InboundPorts, check_firewall, list_node_addresses
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.doctor.service_findings import (
     PROBED_NAMES_MAX,
@@ -64,6 +66,7 @@ class ProbeTargets:
     """The service names on each network, by network number."""
     images: list[str]
     refused: defaultdict[NodeId, list[RejectedTask]]
+    inbound: InboundPorts
 
 
 @frozen
@@ -97,6 +100,8 @@ async def run_service_probes(
         everyone, {examined_node.node.id: examined_node.node.description.images_port for examined_node in answered}
     )
     results: dict[NodeId, ServiceProbes] = {}
+    closures: dict[NodeId, list[Finding]] = {}
+    settings, node_addresses = get_ingress_settings(view), list_node_addresses(view.nodes())
 
     async def probe_from_node(examined_node: ExaminedNode) -> None:
         networks = (
@@ -107,16 +112,21 @@ async def run_service_probes(
         names = tuple([by_text[text] for text in sample_by_seed([*by_text], seed, PROBED_NAMES_MAX)])
         pulled = tuple(running.images) if images and "docker" in examined_node.node.description.executors else ()
         published, others = to_try.get(examined_node.node.id, ()), transfers.get(examined_node.node.id, ())
-        request = ProbeServices((*published, *others), names, pulled)
+        inbound = running.inbound.list_ports(examined_node)
+        request = ProbeServices((*published, *others), names, pulled, tuple(inbound))
         if request != ProbeServices():
             with suppress(SwarmError):  # an older version, or it just went away, which the next examination reports
                 facts = await ask_node(manager.node, examined_node.node.id, request, timeout_s=REPLY_TIMEOUT_S)
                 results[examined_node.node.id] = ServiceProbes(published, names, pulled, facts, others)
+                closures[examined_node.node.id] = list(
+                    check_firewall(examined_node, inbound, facts.denials, settings, node_addresses)
+                )
 
     await map_concurrently(answered, probe_from_node, CONCURRENT_NODES_MAX)
     findings = [
         *check_rejected_tasks(examined_nodes, running.refused),
         *check_services(examined_nodes, results, list(running.ports.values())),
+        *(finding for examined_node in answered for finding in closures.get(examined_node.node.id, ())),
     ]
     tried: Iterable[ProbeEndpoint] = (endpoint for probes in results.values() for endpoint in probes.doors)
     return ServiceProbeSummary(
@@ -128,10 +138,12 @@ async def _collect_probe_targets(view: StoreView, now: Instant) -> ProbeTargets:
     """Scan all services for probe targets. The scan yields to the event loop periodically, so services may change while
     it runs.
     """
-    targets = ProbeTargets({}, {}, [], defaultdict(list))
+    inbound = InboundPorts(get_ingress_settings(view), view.nodes(), has_routes=view.routes.has_routes)
+    targets = ProbeTargets({}, {}, [], defaultdict(list), inbound)
     registries: set[str] = set()
     for count, service in enumerate(list(view.services()), 1):
         tasks = view.tasks_of_service(service.id)
+        inbound.add_service(service, tasks)
         for node, refused in find_rejected_tasks(tasks, service.spec.name, now).items():
             targets.refused[node].append(refused)
         if any(_is_old_enough_to_probe(task, now) and is_discoverable(task, view.node(task.node_id)) for task in tasks):

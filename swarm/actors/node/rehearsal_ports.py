@@ -5,6 +5,7 @@ The wrappers are allow-lists: a port or a restic command that is added later is 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NoReturn, cast
 
 from swarm.actors.context import NodePorts
@@ -12,6 +13,7 @@ from swarm.executors.capabilities import ConfinesRehearsals
 from swarm.executors.registry import ExecutorRegistry
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
+from swarm.plan.firewalls.facts import Denial, InboundPort
 from swarm.ports.backups.restic import Restic, ResticError, ResticErrorKind
 from swarm.ports.network.internet import Internet, InternetError, InternetRequest
 from swarm.ports.storage.node_file import NodeFile
@@ -55,6 +57,10 @@ class RehearsalPorts:
         if name not in LOCAL_PORTS:
             raise AttributeError(f"the port {name} is not known to be safe in a rehearsal")
         return getattr(self._ports, name)
+
+    async def find_firewall_denials(self, ports: Sequence[InboundPort]) -> tuple[Denial, ...]:
+        """Return nothing, because no client is meant to reach a rehearsal."""
+        return ()
 
     def executors(self, file: NodeFile, state: StateDir) -> ExecutorRegistry:
         """Open only the executors that can confine their tasks."""

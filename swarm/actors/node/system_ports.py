@@ -26,6 +26,7 @@ from swarm.model.volumes.prune_guard import PRUNE_GUARD_FILE
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
+from swarm.plan.firewalls.facts import Denial, InboundPort
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy, SystemEntropy
@@ -389,6 +390,12 @@ class SystemPorts:
     async def probe_service(self, process: int, resolver: str, name: str) -> str:
         """Probe the service with sockets in the container's own network namespace."""
         return await probe_service(process, resolver, name, self.entropy.integer(0, 0xFFFF))
+
+    async def find_firewall_denials(self, ports: Sequence[InboundPort]) -> tuple[Denial, ...]:
+        """Look the ports up in the rules of iptables and nftables."""
+        from swarm.ports.network.firewall_report import find_firewall_denials  # An idle node need not load the parsers.
+
+        return await find_firewall_denials(ports)
 
     async def check_machine(self, state: StateDir) -> MachineFacts:
         """Check the host in a dedicated thread, which a hung disk may block indefinitely."""

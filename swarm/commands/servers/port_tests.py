@@ -1,4 +1,4 @@
-"""Tests the cluster's ports between servers, before anything is installed on them.
+"""Tests the cluster's ports between servers, and those of routes from this machine, before anything is installed.
 
 Each server listens on the ports, and answers with a random name that proves who it is. The others then try each of its
 addresses. The scripts are in Perl, the only language with sockets that every Debian and Ubuntu system has.
@@ -7,13 +7,16 @@ addresses. The scripts are in Perl, the only language with sockets that every De
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
+import trio
 from attrs import evolve
 
 from swarm.commands.servers.session import Server, Step, for_each
-from swarm.plan.servers.addresses import PortTests, Probe, Reply
+from swarm.plan.servers.addresses import PortTests, Probe, Reply, list_client_probes
 from swarm.plan.servers.setup import SetupInput, list_ports_to_open, list_probes
 from swarm.ports.entropy import SystemEntropy
+from swarm.ports.network.firewall_report import FIREWALL_SCRIPT
 from swarm.ports.ssh_hosts import find_ssh_host
 
 ROUNDS = 2
@@ -35,7 +38,6 @@ for (@ports) {
     my @options = ($protocol eq "tcp" ? (Listen => 512, ReuseAddr => 1) : (), $host eq "::" ? (V6Only => 0) : ());
     my $socket = IO::Socket::IP->new(LocalHost => $host, LocalPort => $number, Proto => $protocol, @options);
     if (!$socket) { print "$_\n"; next }
-    next if $number < 1024;
     # A UDP reply must come from the address that was asked, so each address gets its own socket.
     $socket->sockopt(SO_REUSEADDR, 1);
     my @bound = map IO::Socket::IP->new(LocalHost => $_, LocalPort => $number, Proto => "udp", ReuseAddr => 1) || (),
@@ -83,6 +85,7 @@ PROBE_TIMEOUT_S = 4
 
 LISTEN = Step("checking for free ports", f"{_STOP_LISTENER}perl -e '{_LISTENER}' /run/swarm-port-test.pid \"$@\"")
 PROBE = Step("testing connections to the other servers", f"perl -e '{_PROBER}' \"$1\"")
+READ_FIREWALL = Step("reading the firewall's rules", FIREWALL_SCRIPT)
 STOP = Step("closing the test ports", _STOP_LISTENER)
 _MARK = Step("checking that no server is named twice", 'echo "$2" >>"/run/swarm-survey.$1"')
 _READ_MARKS = Step(_MARK.title, 'cat "/run/swarm-survey.$1" 2>/dev/null; rm -f /run/swarm-survey.*')
@@ -115,22 +118,49 @@ async def run_port_tests(servers: Sequence[Server], given: SetupInput) -> PortTe
     proofs = {server.name: SystemEntropy().new() for server in testers}
     ssh_hosts: dict[str, str] = {}
     busy_ports: dict[str, tuple[str, ...]] = {}
+    reports: dict[str, str] = {}
 
     async def listen(server: Server) -> None:
         ssh_hosts[server.name] = await find_ssh_host(server.destination)
         own = facts[server.name]
+        reports[server.name] = await server.run(READ_FIREWALL)
         addresses = " ".join(address.host for address in own.addresses)
         busy = await server.run(LISTEN, proofs[server.name], *list_ports_to_open(own), stdin=addresses.encode())
         busy_ports[server.name] = tuple(busy.split())
 
     await for_each(testers, listen)
-    tests = PortTests(busy_ports, ssh_hosts)
+    tests = PortTests(busy_ports, ssh_hosts, firewall_reports=reports)
+    own_probes = [probe for it in given.new_servers if it.has_perl for probe in list_client_probes(it, tests)]
+    failures = await _run_client_probes(own_probes, proofs)
     for _ in range(ROUNDS):
         tests = evolve(
             tests, replies={**tests.replies, **await _run_probes(testers, list_probes(given, tests), proofs)}
         )
     await for_each(testers, lambda server: server.run(STOP))
-    return tests
+    return evolve(tests, client_failures=failures)
+
+
+async def _run_client_probes(probes: Sequence[Probe], proofs: Mapping[str, str]) -> tuple[Probe, ...]:
+    """Send the probes from this machine, and return those that their server has not answered."""
+    answered = set()
+
+    async def run(probe: Probe) -> None:
+        greeting = await read_greeting(probe.host, int(probe.port.removeprefix("tcp/")))
+        if greeting.startswith(proofs[probe.target].encode()):
+            answered.add(probe)
+
+    async with trio.open_nursery() as nursery:
+        for probe in probes:
+            nursery.start_soon(run, probe)
+    return tuple([probe for probe in probes if probe not in answered])
+
+
+async def read_greeting(host: str, port: int) -> bytes:
+    """Connect to a TCP port, and return the first bytes that it sends, or nothing if there are none in time."""
+    with trio.move_on_after(PROBE_TIMEOUT_S), suppress(OSError, trio.BrokenResourceError):
+        async with await trio.open_tcp_stream(host, port) as stream:
+            return bytes(await stream.receive_some())
+    return b""
 
 
 async def _run_probes(

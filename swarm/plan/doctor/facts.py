@@ -15,6 +15,7 @@ from swarm.model.reports.conditions import Check as Check
 from swarm.model.reports.conditions import Effect, Step
 from swarm.model.specs import DiskSpace
 from swarm.model.visibility import Redacted, Shown
+from swarm.plan.firewalls.facts import Denial
 
 READY_STATE = "ready"
 """The state that a node reports when it is not waiting for anything."""
@@ -237,6 +238,8 @@ class ServiceFacts:
     doors: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
     images: tuple[str, ...] = ()
+    denials: tuple[Denial, ...] = field(default=(), metadata=ungated("an older leader does not ask for them"))
+    """Those of the request's inbound ports that the node's own firewall closes."""
 
 
 @frozen

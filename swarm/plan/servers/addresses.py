@@ -6,13 +6,13 @@ the server that runs the test.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
 
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.plan.firewalls.denials import LOCAL_INTERFACE_PATTERN
 from swarm.plan.servers.facts import ServerFacts
 
 MANAGER_PORT_NUMBER = 4242
@@ -25,18 +25,16 @@ INGRESS_PORTS = ("tcp/80", "tcp/443")
 SPARE_PORT = "tcp/4244"
 """The test port on a running manager, whose usual ports are in use. A new server learns its outward address there."""
 
-_LOCAL_INTERFACE_PATTERN = re.compile(
-    r"(docker|swarm-|virbr|lx[cd]br|incusbr|podman|cni|flannel|kube|br-[0-9a-f]{12}).*"
-)
 _DOCKER_BRIDGE_HOST = "172.17.0.1"
 _PRIVATE_RANGES = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7", "100.64.0.0/10")))
 
 
 @frozen
 class Probe:
-    """An attempt to reach a port from a server."""
+    """An attempt to reach a port."""
 
     source: str
+    """The server that sends the probe, or empty for the client's machine."""
     target: str
     """The server that must answer, or empty if the port belongs to a running manager."""
     host: str
@@ -62,6 +60,10 @@ class PortTests:
     ssh_hosts: Mapping[str, str] = field(factory=dict)
     """The IP address that `ssh` connects to for each server, if the client can tell."""
     replies: Mapping[Probe, Reply] = field(factory=dict)
+    client_failures: tuple[Probe, ...] = ()
+    """The probes of `INGRESS_PORTS` from the client's machine that have failed."""
+    firewall_reports: Mapping[str, str] = field(factory=dict)
+    """The output of `FIREWALL_SCRIPT` on each server."""
 
 
 def is_private(host: str) -> bool:
@@ -86,7 +88,7 @@ def list_candidates(facts: ServerFacts, tests: PortTests) -> list[str]:
     own = [
         address
         for address in facts.addresses
-        if not _LOCAL_INTERFACE_PATTERN.fullmatch(address.interface)
+        if not LOCAL_INTERFACE_PATTERN.fullmatch(address.interface)
         and (address.interface or address.host != _DOCKER_BRIDGE_HOST)
     ]
     public_interfaces = {entry.interface for entry in own if ":" not in entry.host and not is_private(entry.host)}
@@ -99,6 +101,20 @@ def list_candidates(facts: ServerFacts, tests: PortTests) -> list[str]:
         filter(is_usable, dict.fromkeys([*own_hosts, ssh_host, *seen])),
         key=lambda host: (":" in host, host not in own_hosts, not is_private(host), host in doubtful, host != ssh_host),
     )
+
+
+def list_client_probes(facts: ServerFacts, tests: PortTests) -> list[Probe]:
+    """Return the probes with which the client's machine tries the ports of routes, as a visitor would.
+
+    They go to the address that `ssh` uses, unless that is private and the server also has a public one.
+    """
+    ssh_host = tests.ssh_hosts.get(facts.server, "")
+    public = [host for host in list_candidates(facts, tests) if not is_private(host) and ":" not in host]
+    host = ssh_host if is_usable(ssh_host) else ""
+    if not host or is_private(host):
+        host = next((it.host for it in facts.addresses if it.host in public), host)
+    busy = tests.busy_ports.get(facts.server, ())
+    return [Probe("", facts.server, host, port) for port in INGRESS_PORTS if host and port not in busy]
 
 
 def list_blocked(

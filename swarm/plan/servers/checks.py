@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_address, ip_network
 
 from swarm.model.ssh import parse_destination
 from swarm.model.states import Role
 from swarm.model.text.quantities import format_size
-from swarm.plan.servers.addresses import CLUSTER_PORTS, INGRESS_PORTS, OVERLAY_PORT, TRANSFER_PORT, format_ports
+from swarm.plan.firewalls.denials import HostFirewalls
+from swarm.plan.firewalls.facts import Firewall, InboundPort
+from swarm.plan.firewalls.remedies import MANUAL_SECTION, build_node_commands, build_port_commands, describe_persistence
+from swarm.plan.servers.addresses import (
+    CLUSTER_PORTS,
+    INGRESS_PORTS,
+    OVERLAY_PORT,
+    TRANSFER_PORT,
+    PortTests,
+    format_ports,
+    is_usable,
+)
 from swarm.plan.servers.facts import ClusterFacts, DaemonState, ServerFacts
 
 FREE_DISK_BYTES_MIN = 1024**3
@@ -136,6 +148,64 @@ def iter_port_warnings(facts: ServerFacts, busy_ports: Sequence[str]) -> Iterato
     for port in busy_ports:
         if port in INGRESS_PORTS:
             yield f"{_describe_busy_port(facts, port)}: the server cannot serve routes until you stop it"
+
+
+def iter_ingress_warnings(server: str, tests: PortTests) -> Iterator[str]:
+    """Warn if visitors cannot reach port 80 or 443. That is allowed, because they may come through a load balancer."""
+    failures = [probe for probe in tests.client_failures if probe.target == server]
+    ports = [_make_inbound_port(port, is_ipv6) for is_ipv6 in (False, True) for port in INGRESS_PORTS]
+    denials = list(HostFirewalls(tests.firewall_reports.get(server, "")).find_denials(ports))
+    purpose = (
+        "routes and their certificates need these ports, unless a load balancer or other servers take the visitors"
+    )
+    if denials:
+        firewalls = dict.fromkeys(it.firewall for it in denials)
+        commands = [
+            command
+            for firewall in firewalls
+            for command in build_port_commands(firewall, [it.port for it in denials if it.firewall == firewall])
+        ]
+        closed = format_ports(dict.fromkeys(f"tcp/{it.port.number}" for it in denials))
+        family = " for IPv6" if all(it.port.is_ipv6 for it in denials) else ""
+        yield (
+            f"the firewall of {server} ({denials[0].firewall.kind}) closes {closed}{family}; {purpose}: "
+            f"{_describe_commands(commands, firewalls)}; also check its provider's firewall"
+        )
+    explained = {it.port for it in denials}
+    if failures := [it for it in failures if _make_inbound_port(it.port, ":" in it.host) not in explained]:
+        yield (
+            f"this machine cannot reach {server} at {failures[0].host} on {format_ports(it.port for it in failures)}; "
+            f"{purpose}: allow them in its provider's firewall and its own, or forward them in a NAT router ({MANUAL_SECTION})"
+        )
+
+
+def advise_on_node_ports(server: str, host: str, ports: Iterable[str], peers: Iterable[str], tests: PortTests) -> str:
+    """Say how to let the other nodes, whose addresses are `peers`, reach the ports of a server at `host`."""
+    is_ipv6 = ":" in host
+    hosts = [peer for peer in dict.fromkeys(peers) if is_usable(peer) and (":" in peer) == is_ipv6 and peer != host]
+    denials = HostFirewalls(tests.firewall_reports.get(server, "")).find_denials(
+        _make_inbound_port(port, is_ipv6) for port in ports
+    )
+    firewalls = dict.fromkeys(
+        it.firewall
+        for it in denials
+        if not all(any(ip_address(peer) in ip_network(block) for block in it.admitted) for peer in hosts)
+    )
+    if commands := [command for firewall in firewalls for command in build_node_commands(firewall, hosts)]:
+        return f"its own firewall is closed, so {_describe_commands(commands, firewalls)} ({MANUAL_SECTION})"
+    return (
+        f"allow this in the firewalls of the server and its provider, or forward it in a NAT router ({MANUAL_SECTION})"
+    )
+
+
+def _make_inbound_port(port: str, is_ipv6: bool) -> InboundPort:
+    protocol, number = port.split("/")
+    return InboundPort(protocol, int(number), is_ipv6)
+
+
+def _describe_commands(commands: Sequence[str], firewalls: Iterable[Firewall]) -> str:
+    steps = [f"run `{' && '.join(dict.fromkeys(commands))}` there as root"] if commands else ["open them there"]
+    return ", and ".join([*steps, *dict.fromkeys(filter(None, map(describe_persistence, firewalls)))])
 
 
 def _describe_busy_port(facts: ServerFacts, port: str) -> str:

@@ -239,6 +239,7 @@ def _make_manager_probe(source: str, address: str) -> Probe:
 
 
 def _iter_network_problems(given: SetupInput, tests: PortTests, nodes: Sequence[NewNode]) -> Iterator[str]:
+    peers = [node.address for node in nodes] + [node.address for node in (given.cluster.nodes if given.cluster else ())]
     for node in nodes:
         if node.server not in given.testers:
             continue
@@ -247,24 +248,27 @@ def _iter_network_problems(given: SetupInput, tests: PortTests, nodes: Sequence[
             for sources, blocked in _group_sources(
                 list_blocked(tests, node.server, node.address, given.testers, ports)
             ):
+                advice = checks.advise_on_node_ports(node.server, node.address, blocked, peers, tests)
                 yield (
-                    f"{sources} cannot reach {node.server} at {node.address} on {blocked}: allow this in the firewalls "
-                    "of the server (with ufw, `ufw allow from IP` for each other node) and its provider, or forward it in a "
-                    f"NAT router; if the address is wrong, pass --advertise {node.server}=IP"
+                    f"{sources} cannot reach {node.server} at {node.address} on {format_ports(blocked)}: {advice}; if "
+                    f"the address is wrong, pass --advertise {node.server}=IP"
                 )
         elif node.role is Role.MANAGER and len(given.servers) > 1:
             yield f"{node.server} has no address that other machines could reach: pass --advertise {node.server}=IP"
         for address in given.cluster.manager_addresses if given.cluster else ():
             if (probe := _make_manager_probe(node.server, address)) not in tests.replies:
+                manager = next((it.server for it in given.servers if it.node and it.node.advertise == address), "")
+                advice = checks.advise_on_node_ports(manager, probe.host, [probe.port], [node.address], tests)
                 yield (
-                    f"{node.server} cannot reach the manager at {probe.host} on {format_ports([probe.port])}: allow this "
-                    "in the firewalls; if the address is wrong, run `swarm stop && swarm up --detach --advertise IP:PORT` there"
+                    f"{node.server} cannot reach the manager at {probe.host} on {format_ports([probe.port])}: {advice}; "
+                    "if the address is wrong, run `swarm stop && swarm up --detach --advertise IP:PORT` there"
                 )
 
 
 def _iter_network_warnings(given: SetupInput, tests: PortTests, nodes: Sequence[NewNode]) -> Iterator[str]:
     for node in nodes:
         if node.address:
+            yield from checks.iter_ingress_warnings(node.server, tests)
             blocked = list_blocked(tests, node.server, node.address, given.testers, [OVERLAY_PORT])
             if blocked and not list_blocked(tests, node.server, node.address, given.testers, WORKER_PORTS):
                 yield (
@@ -279,10 +283,10 @@ def _iter_network_warnings(given: SetupInput, tests: PortTests, nodes: Sequence[
             )
 
 
-def _group_sources(blocked: Mapping[str, tuple[str, ...]]) -> Iterator[tuple[str, str]]:
+def _group_sources(blocked: Mapping[str, tuple[str, ...]]) -> Iterator[tuple[str, tuple[str, ...]]]:
     """Yield each set of blocked ports with the servers for which it is blocked, as (servers, ports)."""
     for ports in dict.fromkeys(blocked.values()):
-        yield ", ".join(source for source in blocked if blocked[source] == ports), format_ports(ports)
+        yield ", ".join(source for source in blocked if blocked[source] == ports), ports
 
 
 def _iter_name_notes(given: SetupInput, nodes: Sequence[NewNode]) -> Iterator[str]:

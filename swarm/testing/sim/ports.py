@@ -22,6 +22,7 @@ from swarm.model.specs import DiskSpace, MemorySpace
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
+from swarm.plan.firewalls.facts import Denial, InboundPort
 from swarm.plan.networks.names import NameTable
 from swarm.ports.backups.restic import Restic
 from swarm.ports.clock import Clock
@@ -330,6 +331,11 @@ class SimPorts:
         """Return "", because simulated containers do no real DNS lookups."""
         await trio.lowlevel.checkpoint()
         return ""
+
+    async def find_firewall_denials(self, ports: Sequence[InboundPort]) -> tuple[Denial, ...]:
+        """Return nothing, because a simulated host has no firewall."""
+        await trio.lowlevel.checkpoint()
+        return ()
 
     async def check_machine(self, state: StateDir) -> MachineFacts:
         """Return the `MachineFacts` that the scenario has configured for the host."""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
+from swarm.model.features import ungated
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.users import UserRole
 from swarm.model.visibility import Shown
@@ -15,6 +18,7 @@ from swarm.plan.doctor.facts import (
     ServiceDnsName,
     ServiceFacts,
 )
+from swarm.plan.firewalls.facts import InboundPort
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.wire.audit_rules import AuditScope, audited
 from swarm.wire.permissions import allow
@@ -54,6 +58,8 @@ class ProbeServices(Request[ServiceFacts]):
     doors: tuple[ProbeEndpoint, ...] = ()
     names: tuple[ServiceDnsName, ...] = ()
     images: tuple[str, ...] = ()
+    inbound: tuple[InboundPort, ...] = field(default=(), metadata=ungated("an older node's firewall is not checked"))
+    """The ports to look up in the rules of the node's own firewall."""
 
 
 @wire_message("examiner.waits_for_key", to="examiner", at=At.MANAGER, roles=ANYONE)

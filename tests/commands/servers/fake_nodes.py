@@ -51,6 +51,8 @@ class FakeServer:
     awaited: str = ""
     issued: list[str] = field(factory=list)
     marks: dict[str, str] = field(factory=dict)
+    firewall: str = ""
+    """The output of `FIREWALL_SCRIPT`."""
     proof: str = ""
     """What the listener of the port tests answers, while it runs."""
 
@@ -80,6 +82,8 @@ class FakeWorld:
             return self._survey(server)
         if script == port_tests.PROBE.script:
             return "".join(self._probe(server, *line.split()) for line in stdin.splitlines())
+        if script == port_tests.READ_FIREWALL.script:
+            return server.firewall
         if script in (port_tests.LISTEN.script, port_tests.STOP.script):
             server.proof = arguments[0] if arguments else ""
         elif script == port_tests._MARK.script:
@@ -202,6 +206,10 @@ def install_world(monkeypatch: pytest.MonkeyPatch, *machines: Machine) -> FakeWo
     async def find_ssh_host(destination: Destination) -> str:
         return world.servers[destination.host].machine.public
 
+    async def read_greeting(host: str, port: int) -> bytes:
+        servers = [it for it in world.servers.values() if it.machine.public == host]
+        return b"".join(it.proof.encode() for it in servers if f"tcp/{port}" not in it.machine.blocked)
+
     async def read_installation(server: Server) -> Installation:
         is_installed = world.servers[server.destination.host].is_installed
         return Installation(digest=PROGRAM.digest if is_installed else "", has_venv=True)
@@ -220,6 +228,7 @@ def install_world(monkeypatch: pytest.MonkeyPatch, *machines: Machine) -> FakeWo
     replacements: list[tuple[object, str, object]] = [
         (session, "SshShell", lambda destination, *_: FakeShell(world, world.servers[destination.host])),
         (port_tests, "find_ssh_host", find_ssh_host),
+        (port_tests, "read_greeting", read_greeting),
         (setup_checks, "read_installation", read_installation),
         (setup_checks, "read_software", read_software),
         (setup, "load_program", lambda _: PROGRAM),

@@ -210,3 +210,25 @@ def test_install_only_refuses_a_server_with_a_node(world: FakeWorld, capsys: pyt
     assert run("setup b a --install-only") == 1
     assert world.changes == changes
     assert "a already has a node" in capsys.readouterr().err
+
+
+UFW_REPORT = """address 2: eth0 inet 203.0.113.2/24
+iptables *filter
+iptables :INPUT DROP [0:0]
+iptables :ufw-user-input - [0:0]
+iptables -A INPUT -j ufw-user-input
+iptables -A ufw-user-input -p tcp -m tcp --dport 80 -j ACCEPT
+iptables COMMIT
+"""
+
+
+def test_closed_ports_of_routes_are_a_warning_that_fits_the_firewall(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    a, b, c, _ = MACHINES
+    world = install_world(monkeypatch, a, evolve(b, blocked=("tcp/443",)), evolve(c, blocked=("tcp/80", "tcp/443")))
+    world.servers["b"].firewall = UFW_REPORT
+    assert run("setup a b c --format json") == 0
+    own, providers = json.loads(capsys.readouterr().out)["warnings"]
+    assert own.startswith("the firewall of b (ufw) closes TCP 443;") and "`ufw allow 443/tcp`" in own
+    assert providers.startswith("this machine cannot reach c at 203.0.113.3 on TCP 80, TCP 443;")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import socket
 import subprocess
 import threading
 import time
@@ -19,8 +20,9 @@ from typing import Any
 import pytest
 
 from swarm.model.features import VERSION
+from swarm.testing.daemons import wait_until
 from tests.lab.packages import build_package
-from tests.lab.servers import CLIENT_NEEDS, SshLab
+from tests.lab.servers import CLIENT_NEEDS, SshLab, get_public_address
 from tests.lab.ssh.release import form_released_cluster, needs_release
 from tests.lab.ssh.terminal import OpenTerminal, Terminal
 from tests.lab.trees import SUDO_PASSWORD, Tree
@@ -195,6 +197,60 @@ def check_refusals(lab: SshLab) -> None:
     assert "create a cluster as manager m1 at 10.0.0.1" in run(lab, "setup m1 m2 m3 --plan").stdout
     for node in lab.machines.values():
         node.run("test ! -e /opt/swarm && test ! -e /var/lib/swarm && test ! -e /var/lib/swarm-setup")
+
+
+CLOUD_FIREWALL = """*filter
+:INPUT ACCEPT [0:0]
+:FORWARD ACCEPT [0:0]
+-A INPUT -m state --state RELATED,ESTABLISHED -j ACCEPT
+-A INPUT -p icmp -j ACCEPT
+-A INPUT -i lo -j ACCEPT
+-A INPUT -p tcp -m state --state NEW -m tcp --dport 22 -j ACCEPT
+-A INPUT -j REJECT --reject-with icmp-host-prohibited
+-A FORWARD -j REJECT --reject-with icmp-host-prohibited
+COMMIT
+"""
+
+
+def follow_advice(lab: SshLab, printed: str, pattern: str) -> None:
+    """Run the commands of the messages that match the pattern, whose group is the server, on that server."""
+    advice = dict(re.findall(rf"{pattern}[^`\n]*`([^`]*)`", printed))
+    assert sorted(advice) == sorted(lab.machines), printed
+    for name, command in advice.items():
+        print(f"{name}# {command}")
+        lab[name].run(command)
+
+
+def list_ingress_findings(lab: SshLab) -> list[dict[str, Any]]:
+    findings = json.loads(lab.swarm("doctor", "--format", "json").stdout)["findings"]
+    return [finding for finding in findings if finding["check"] == "ingress"]
+
+
+def test_setup_and_doctor_open_the_firewall_of_a_cloud_image(lab: SshLab) -> None:
+    """The image closes everything but SSH. The printed commands open it, also for the next boot."""
+    files = {"/etc/iptables/rules.v4": CLOUD_FIREWALL, "/etc/rc.local": "iptables-restore </etc/iptables/rules.v4"}
+    for name in ("m1", "m2"):
+        lab.add(name, Tree.PREPARED, files=files)
+    follow_advice(lab, run(lab, "setup m1 m2", exit_code=1).stderr, r"error: \w+ cannot reach (\w+) at")
+    follow_advice(
+        lab, run(lab, "setup m1 m2 --plan").stderr, r"the firewall of (\w+) \(iptables\) closes TCP 80, TCP 443"
+    )
+    lab.power_on("m2")
+    assert "warning" not in run(lab, "setup m1 m2").stderr
+    lab.swarm(
+        "svc", "create", "--name", "web", "--detach", "--route", "shop.test:8000", "--", "sleep", "600"
+    ).check_returncode()
+    wait_until(lambda: "haproxy" in lab["m2"].run("ss -lntp"), "the proxy listens")
+    assert list_ingress_findings(lab) == []
+
+    lab["m2"].run("iptables -D INPUT -p tcp -m multiport --dports 80,443 -j ACCEPT")
+    (finding,) = list_ingress_findings(lab)
+    print(lab.swarm("doctor").stdout)
+    assert (finding["on"], finding["is_suggestion"]) == ("m2", False)
+    lab["m2"].run(finding["remedy"])
+    assert list_ingress_findings(lab) == []
+    with lab.network.entered():
+        socket.create_connection((get_public_address(lab["m2"]), 443), 5).close()
 
 
 def parse_progress(line: bytes) -> tuple[str, str]:

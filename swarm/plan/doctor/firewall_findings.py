@@ -1,0 +1,161 @@
+"""Lists the ports that must pass each node's own firewall, and evaluates the node's denials. Pure.
+
+A firewall may be closed on purpose, so each denial is one of three cases:
+
+- It admits a load balancer: a trusted proxy, or a host that is no node and has just connected. Nothing is reported.
+- It keeps the clients of routes out, and admits at most the nodes. That is a problem.
+- It admits other hosts, or closes only IPv6 or a published port. That is a suggestion.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from ipaddress import ip_network
+
+from attrs import evolve
+
+from swarm.classes import frozen
+from swarm.model.ids import NodeId
+from swarm.model.objects import Node, Service, Task
+from swarm.model.published_ports import list_hidden_ports, list_ingress_ports, listens_on_node
+from swarm.model.specs import IngressSettings
+from swarm.model.states import PublishMode, TaskState
+from swarm.plan.conditions.phrases import truncate_node_text
+from swarm.plan.doctor.facts import Check, Finding
+from swarm.plan.doctor.node_findings import ExaminedNode
+from swarm.plan.firewalls.facts import Denial, Firewall, InboundPort
+from swarm.plan.firewalls.remedies import build_port_commands, describe_persistence, is_known_firewall
+from swarm.plan.firewalls.rules import Network
+from swarm.plan.formatting import format_list
+from swarm.plan.ingress.nodes import is_ingress_node
+from swarm.plan.networks.directory import get_node_address
+
+INBOUND_PORTS_MAX = 200
+"""The maximum number of ports that one node checks. Those of routes come first."""
+FINDINGS_PER_NODE_MAX = 10
+
+
+class InboundPorts:
+    """The ports on which the nodes' own processes receive connections. Those of containers do not pass the INPUT chain."""
+
+    def __init__(self, settings: IngressSettings, nodes: Iterable[Node], *, has_routes: bool) -> None:
+        self._settings = settings
+        self._proxies = {node.id for node in nodes if has_routes and is_ingress_node(settings, node)}
+        self._relayed: dict[InboundPort, str] = {}
+        self._of_tasks: defaultdict[NodeId, dict[InboundPort, str]] = defaultdict(dict)
+
+    def add_service(self, service: Service, tasks: Iterable[Task]) -> None:
+        spec = service.spec
+        for port in list_ingress_ports(spec):
+            if port.published and not port.address:
+                self._relayed[InboundPort(port.protocol.value, port.published, True, is_marked=True)] = spec.name
+        if not listens_on_node(spec):
+            return
+        for node_id in [task.node_id for task in tasks if task.is_live and task.status.state is TaskState.RUNNING]:
+            ports = self._of_tasks[node_id]
+            for port in list_hidden_ports(spec) if self._proxies - {node_id} else ():
+                ports[InboundPort("tcp", port.target, is_marked=True, is_hidden=True)] = spec.name
+            for port in [port for port in spec.ports if not port.address]:
+                if port.mode is PublishMode.INGRESS:
+                    ports[InboundPort(port.protocol.value, port.target, is_marked=True)] = spec.name
+                else:
+                    for is_ipv6 in (False, True):
+                        ports[InboundPort(port.protocol.value, port.published or port.target, is_ipv6)] = spec.name
+
+    def list_ports(self, examined: ExaminedNode) -> dict[InboundPort, str]:
+        """Return the node's ports, each with the name of its service, which is empty for the proxy."""
+        numbers = (self._settings.http_port, self._settings.https_port) if examined.node.id in self._proxies else ()
+        ports = {InboundPort("tcp", number, is_ipv6): "" for number in numbers for is_ipv6 in (False, True)}
+        for port, service in (*self._of_tasks.get(examined.node.id, {}).items(), *self._relayed.items()):
+            if len(ports) == INBOUND_PORTS_MAX:
+                break
+            if examined.has_mesh or not port.is_marked:
+                ports.setdefault(port, service)
+        return ports
+
+
+@frozen
+class _Closure:
+    """The denials that one finding reports."""
+
+    firewall: Firewall
+    check: Check
+    is_hidden: bool
+    is_only_ipv6: bool
+    others: tuple[str, ...]
+    """The admitted ranges that contain no node."""
+
+
+def check_firewall(
+    examined: ExaminedNode,
+    ports: Mapping[InboundPort, str],
+    denials: Sequence[Denial],
+    settings: IngressSettings,
+    node_addresses: Sequence[Network],
+) -> Iterator[Finding]:
+    """Yield the findings for a node's denials. `ports` is what the node was asked, as `list_ports` returned it."""
+    denials = [it for it in denials if it.port in ports and is_known_firewall(it.firewall)]
+    denials = [it for it in denials if not _admits_load_balancer(it, ports[it.port], settings, node_addresses)]
+    closed = {(it.port, it.firewall) for it in denials}
+    has_ipv6_address = ":" in get_node_address(examined.node)
+    groups: defaultdict[_Closure, list[InboundPort]] = defaultdict(list)
+    for denial in denials:
+        port = denial.port
+        check = Check.PUBLISHED_PORT if ports[port] and not port.is_hidden else Check.INGRESS
+        others = [it for it in _parse_networks(denial.admitted) if not any(map(it.overlaps, node_addresses))]
+        # A firewall that closes a port in both families gets one finding, unless each family needs its own commands.
+        if port.is_ipv6 and (evolve(port, is_ipv6=False), denial.firewall) in closed:
+            continue
+        is_only_ipv6 = port.is_ipv6 and not has_ipv6_address
+        groups[_Closure(denial.firewall, check, port.is_hidden, is_only_ipv6, tuple(map(str, others)))].append(port)
+    for closure, group in list(groups.items())[:FINDINGS_PER_NODE_MAX]:
+        services = sorted({ports[port] for port in group} - {""})
+        text = _describe_closure(closure, group, services)
+        is_suggestion = closure.check is Check.PUBLISHED_PORT or closure.is_only_ipv6 or bool(closure.others)
+        remedy = "\n".join(build_port_commands(closure.firewall, group))
+        yield examined.make_finding(closure.check, text, remedy, is_suggestion=is_suggestion)
+
+
+def list_node_addresses(nodes: Iterable[Node]) -> list[Network]:
+    return _parse_networks(map(get_node_address, nodes))
+
+
+def _admits_load_balancer(
+    denial: Denial, service: str, settings: IngressSettings, node_addresses: Sequence[Network]
+) -> bool:
+    trusted = [] if service else _parse_networks(settings.trusted_proxies)
+    return any(proxy.overlaps(it) for it in _parse_networks(denial.admitted) for proxy in trusted) or any(
+        client not in node_addresses for client in _parse_networks(denial.clients)
+    )
+
+
+def _describe_closure(closure: _Closure, ports: Sequence[InboundPort], services: Sequence[str]) -> str:
+    listed = format_list([f"{port.protocol.upper()} {port.number}" for port in ports])
+    text = f"this node's firewall ({closure.firewall.kind}) closes {listed}"
+    text += " for IPv6" if ports[0].is_ipv6 else ""
+    text += f" to all clients but {truncate_node_text(format_list(closure.others))}" if closure.others else ""
+    if closure.is_hidden:
+        text += f", so the other nodes' proxies cannot reach {format_list(services)} here"
+    elif services:
+        text += f", so clients cannot reach {format_list(services)} here"
+    elif closure.is_only_ipv6:
+        text += ", so the hosts of routes must have no AAAA record for this node"
+    elif closure.others:
+        text += "; if that is a load balancer, name the ports in its rule"
+    else:
+        text += (
+            ", so clients and the certificate authority cannot reach routes through this node. If that is intended, open "
+            "the ports to the load balancer alone, or exclude the node with `swarm cluster update --ingress-constraint`"
+        )
+    persistence = describe_persistence(closure.firewall)
+    return f"{text}. If you open them, {persistence}" if persistence else text
+
+
+def _parse_networks(texts: Iterable[str]) -> list[Network]:
+    networks = []
+    for text in texts:
+        with suppress(ValueError):  # A manager may advertise a host name.
+            networks.append(ip_network(text, strict=False))
+    return networks
