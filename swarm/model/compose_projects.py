@@ -13,7 +13,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.directory_content import DirectoryContent
-from swarm.model.features import Feature, since
+from swarm.model.features import Feature, since, ungated
 from swarm.model.ids import NodeId
 from swarm.model.volumes.markers import IMPORT_STAGING_PREFIX
 
@@ -306,3 +306,7 @@ class HostPath:
     is_link: bool = False
     files: tuple[HostFile, ...] = ()
     """Everything at the path, parents first. Empty unless it was requested and is small."""
+    private_path: str | None = field(default=None, metadata=ungated("the directories above then count as private"))
+    """The real path itself, or else the nearest directory above it, that is not world-readable. It is empty if there is
+    none, and None unless the files were requested.
+    """

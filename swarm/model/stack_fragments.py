@@ -43,6 +43,7 @@ def join_fragments(name: str, fragments: Sequence[StackDeclaration]) -> StackDec
         tuple(chain.from_iterable(fragment.path_copies for fragment in fragments)),
         next((fragment.env_files for fragment in fragments if fragment.env_files is not None), None),
         any(fragment.is_partial for fragment in fragments),
+        tuple(chain.from_iterable(fragment.private_paths for fragment in fragments)),
     )
 
 

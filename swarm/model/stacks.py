@@ -70,6 +70,16 @@ class PathRecord:
 
 
 @frozen
+class PathHistory:
+    """What the earlier deploys of a stack have decided about its project paths."""
+
+    records: Shown[tuple[PathRecord, ...]] = ()
+    """See `list_client_records`."""
+    private_paths: Shown[tuple[str, ...]] = ()
+    """See `StackPaths`."""
+
+
+@frozen
 class PathCopy:
     """The copy of a host directory into a volume. A client sets only the first four fields."""
 
@@ -190,6 +200,8 @@ class StackDeclaration:
     """See `Release`."""
     is_partial: bool = field(default=False, metadata=ungated("`left_out` keeps the other services as they are"))
     """Whether the user has selected only some of the file's services."""
+    private_paths: tuple[str, ...] = field(default=(), metadata=ungated("the client then compares with the configs"))
+    """The digests of the private files that this deploy ships. See `private_paths.py`."""
 
 
 @class_since(Feature.RELEASES)
@@ -445,6 +457,8 @@ class StackPaths:
     copies: tuple[PathCopy, ...] = ()
     """The unfinished copies of the running release. See `plan/stacks/path_copies.py`."""
     version: Version = Version(0)
+    private_paths: tuple[str, ...] = ()
+    """The digests of all private files that the stack has ever shipped. See `private_paths.py`."""
 
     @property
     def id(self) -> str:

@@ -10,7 +10,12 @@ from pathlib import Path
 
 import pytest
 import trio
+from attrs import evolve
 
+from swarm.commands.compose.stack import Stack
+from swarm.commands.stacks import paths
+from swarm.model.shipped_files import ARCHIVE_MAGIC, UnpackBudget, unpack_archives
+from swarm.model.states import FileKind
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.volumes import SimVolumes
@@ -163,5 +168,117 @@ def test_declared_secret_in_a_shipped_directory_is_in_no_config(tmp_path: Path) 
         it.write("conf/password", "sample-password")
         it.deploy(FILE + "  app: {image: app, secrets: [pw]}\nsecrets: {pw: {file: ./conf/password}}")
         assert "photos_conf" in it.run("secret ls")
+
+    operate(tmp_path, story)
+
+
+PRIVATE_FILE = (
+    'services: {web: {image: web, volumes: ["./nginx.conf:/nginx.conf:ro", "./conf:/conf:ro"]}, db: {image: db}}'
+)
+
+
+def list_public_contents(it: Operator) -> set[bytes]:
+    """Return the content of each file in any stored config, which a viewer can read."""
+    contents = set()
+    for file in it.world.checkers.store.files.all():
+        if file.kind is FileKind.CONFIG and file.data.startswith(ARCHIVE_MAGIC):
+            contents |= {entry.data for entry in unpack_archives([file.data], UnpackBudget()) if entry.data}
+        elif file.kind is FileKind.CONFIG:
+            contents.add(file.data)
+    return contents
+
+
+def deploy_private_files(it: Operator) -> None:
+    """Deploy a private file, a private file in a directory, and a private directory. Then lose the modes, as Git does."""
+    for path in ("nginx.conf", "conf/db.ini", "conf/keys/one"):
+        it.write(path, "password")
+    modes = {"nginx.conf": 0o600, "conf/db.ini": 0o600, "conf/keys": 0o700}
+    for path, mode in modes.items():
+        (it.project / path).chmod(mode)
+    it.deploy(PRIVATE_FILE)
+    for path, mode in modes.items():
+        (it.project / path).chmod(0o755 if mode == 0o700 else 0o644)
+
+
+def leave_out_private_file(it: Operator) -> None:
+    (it.project / "conf/db.ini").unlink()
+    it.deploy(PRIVATE_FILE)
+    it.write("conf/db.ini", "new password")
+
+
+def mount_differently(it: Operator) -> None:
+    it.deploy(PRIVATE_FILE.replace("./conf:/conf", './conf/keys/one:/one:ro", "./conf/db.ini:/db.ini'))
+
+
+def roll_back(it: Operator) -> None:
+    it.run("stack rollback photos")
+
+
+INTERLUDES: dict[str, Callable[[Operator], object]] = {
+    "nothing": lambda it: None,
+    "removal": lambda it: it.run("stack rm photos"),
+    "rollback to a public release": roll_back,
+    "partial deploys": lambda it: [it.deploy(PRIVATE_FILE, name) for name in ("db", "web")],
+    "absence": leave_out_private_file,
+    "other mounts": mount_differently,
+}
+
+
+@pytest.mark.parametrize("interlude", INTERLUDES)
+def test_private_file_stays_private(tmp_path: Path, interlude: str) -> None:
+    def story(it: Operator) -> None:
+        for node in it.world.nodes.values():
+            node.machine.tasks.missing_paths |= {f"{it.project}/conf/{name}" for name in ("db.ini", "keys/one")}
+        it.deploy(PRIVATE_FILE)
+        deploy_private_files(it)
+        INTERLUDES[interlude](it)
+        it.write("conf/keys/two", "another password")
+        it.write("conf/b.conf", "b")
+        it.deploy(PRIVATE_FILE)
+        assert list_public_contents(it) - {b"worker_processes 1;"} == {b"a", b"b"}
+        assert it.deploy(PRIVATE_FILE) == "nothing to change"
+
+    operate(tmp_path, story)
+
+
+def act_as_older_client(patch: pytest.MonkeyPatch) -> None:
+    to_declaration = Stack.to_declaration
+    patch.setattr(Stack, "to_declaration", lambda stack: evolve(to_declaration(stack), paths=None, private_paths=()))
+    patch.setattr(paths, "_hide_private_files", lambda *arguments: arguments[-1])
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_file_that_an_older_version_shipped_as_a_secret_stays_private(tmp_path: Path, is_removed: bool) -> None:
+    def story(it: Operator) -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            act_as_older_client(patch)
+            deploy_private_files(it)
+        if is_removed:
+            it.run("stack rm photos")
+        it.deploy(PRIVATE_FILE)
+        assert list_public_contents(it) == (set() if is_removed else {b"a"})
+
+    operate(tmp_path, story)
+
+
+def test_after_an_older_version_rolled_back_only_unchanged_files_stay_public(tmp_path: Path) -> None:
+    def story(it: Operator) -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            act_as_older_client(patch)
+            it.deploy(PRIVATE_FILE)
+            deploy_private_files(it)
+            roll_back(it)
+        it.deploy(PRIVATE_FILE)
+        assert list_public_contents(it) == {b"a", b"worker_processes 1;"}
+
+    operate(tmp_path, story)
+
+
+def test_older_client_cannot_publish_a_private_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def story(it: Operator) -> None:
+        deploy_private_files(it)
+        act_as_older_client(monkeypatch)
+        assert "./nginx.conf was private" in it.deploy(PRIVATE_FILE, code=1)
+        assert list_public_contents(it) == {b"a"}
 
     operate(tmp_path, story)

@@ -36,7 +36,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.stack_fragments import join_fragments, measure_declaration
 from swarm.model.stacks import (
     CopyCheck,
-    PathRecord,
+    PathHistory,
     Release,
     ReleaseKind,
     ReleaseStep,
@@ -236,8 +236,8 @@ class StacksApi(OperatorApiActor):
         self.answer_in_job(turn, locate)
 
     @handles(api.ListPathRecords)
-    def list_path_records(self, request: api.ListPathRecords, turn: Turn[tuple[PathRecord, ...]]) -> None:
-        self._serve_read(turn, False, lambda view: path_records.list_client_records(view, request.name))
+    def list_path_records(self, request: api.ListPathRecords, turn: Turn[PathHistory]) -> None:
+        self._serve_read(turn, False, lambda view: path_records.read_path_history(view, request.name))
 
     @handles(api.CheckPathCopy)
     def check_copy(self, request: api.CheckPathCopy, turn: Turn[CopyCheck]) -> None:
@@ -296,7 +296,8 @@ class StacksApi(OperatorApiActor):
         def decide(view: StoreView) -> tuple[api.RemoveStackResult, Transaction]:
             result = api.RemoveStackResult(view.stacks.get_latest_release(request.name) is not None)
             if request.keeps_history:
-                return result, history.cancel_release(view, request.name, "the stack was removed", self._clock.now())
+                cancellation = history.cancel_release(view, request.name, "the stack was removed", self._clock.now())
+                return result, (*cancellation, *path_records.record_older_secrets(view, request.name))
             return result, history.delete_stack(view, request.name)
 
         self._write_and_return(turn, decide)

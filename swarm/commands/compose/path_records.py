@@ -45,6 +45,10 @@ class ClusterFacts:
     """
     filled_volumes: frozenset[str] = frozenset()
     """The names of the volumes that have data, or may have."""
+    private_paths: frozenset[str] = frozenset()
+    """See `StackPaths.private_paths`."""
+    shipped_secrets: frozenset[str] = frozenset()
+    """The names of the stack's secrets that hold shipped files."""
 
 
 def find_records(stack: Stack, facts: ClusterFacts) -> dict[str, PathRecord]:

@@ -13,6 +13,7 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
+from swarm.model.private_paths import digest_path, digest_record_marker
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX, FILE_NAME_LENGTH_MAX
 from swarm.model.shipped_files import (
     ARCHIVE_MAGIC,
@@ -55,9 +56,14 @@ class Shipment:
 def hide_declared_secrets(source: LocalSource, declared: Sequence[StackFile]) -> LocalSource:
     """Return the source with each file as a private one that has the content of one of the stack's secrets."""
     contents = {file.data for file in declared if file.kind is FileKind.SECRET and file.data}
-    hidden = {entry.path: entry for entry in source.public if entry.data in contents}
-    public = tuple([entry for entry in source.public if entry.path not in hidden])
-    return evolve(source, public=public, private=(*source.private, *hidden.values()))
+    return source.hide(lambda entry: entry.data in contents)
+
+
+def list_private_digests(source: LocalSource, key: str) -> list[str]:
+    """Return the digests by which a stack remembers the private entries of the project path `key`."""
+    paths = {entry.path for entry in source.private}
+    outermost = [path for path in paths if not path or path.rpartition(b"/")[0] not in paths]
+    return [digest_record_marker(key), *(digest_path(key, path) for path in sorted(outermost))] if paths else []
 
 
 def ship_source(source: LocalSource, stack: str, name: str) -> Shipment:

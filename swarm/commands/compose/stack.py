@@ -88,6 +88,8 @@ class Stack:
     """The Compose keys that contain a dot, by service name. Such a key cannot be derived from the service's name."""
     creatable_paths: tuple[str, ...] = ()
     """See `DeployStack.creatable_paths`."""
+    private_paths: tuple[str, ...] = ()
+    """See `StackDeclaration.private_paths`."""
 
     def get_service_key(self, name: str) -> str:
         """Return the key that a service has in the Compose file."""
@@ -108,6 +110,7 @@ class Stack:
             self.backups,
             self.path_records,
             self.path_copies,
+            private_paths=self.private_paths,
         )
 
 

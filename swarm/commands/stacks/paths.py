@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache, partial
 
 from attrs import define, evolve, field
@@ -36,6 +36,7 @@ from swarm.commands.compose.shipping import (
     SourceTooLargeError,
     find_shipping_problems,
     hide_declared_secrets,
+    list_private_digests,
     ship_source,
 )
 from swarm.commands.compose.stack import Stack
@@ -44,14 +45,17 @@ from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.features import Feature
 from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
 from swarm.model.objects import Volume
+from swarm.model.private_paths import digest_record_marker, merge_digests, was_private
 from swarm.model.reports.host_checks import PathLocation
-from swarm.model.stacks import CopyCheck, PathKind, PathRecord
+from swarm.model.shipped_files import ArchiveError, UnpackBudget, unpack_archives
+from swarm.model.specs import FileReference
+from swarm.model.stacks import CopyCheck, PathHistory, PathKind
 from swarm.model.states import FileKind
 from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.ports.storage.local_sources import LocalSource, examine_source
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListNodes, ListServices
-from swarm.wire.messages.secrets import ListFiles
+from swarm.wire.messages.secrets import ListFiles, ReadConfig
 from swarm.wire.messages.stacks import CheckPathCopy, ListPathRecords
 from swarm.wire.messages.volumes import ListVolumes
 
@@ -111,8 +115,10 @@ def resolve_paths(
     if not stack.paths:
         return ResolvedStack(stack)
     facts, reader = _fetch_facts(context, stack), SourceReader(read_source or partial(_read_local_source, directory))
-    if read_source is None:
-        facts = evolve(facts, records=_fetch_records(context, stack.name))
+    history = _fetch_history(context, stack.name)
+    facts = evolve(
+        facts, records=() if read_source else history.records, private_paths=frozenset(history.private_paths)
+    )
 
     @cache
     def fetch_locations(paths: tuple[str, ...]) -> dict[str, PathLocation]:
@@ -128,11 +134,13 @@ def resolve_paths(
     host_paths = tuple(dict.fromkeys([*(it.path for it in stack.paths), *bound]))
     check_copy, is_confirmed = partial(_check_copy, context, stack.name), is_confirmed or read_source is not None
     choices = choose_paths(stack, facts, reader.examine, locate, check_copy, is_confirmed=is_confirmed)
-    choices, shipments = _pack(stack, facts, choices, reader)
+    hide = partial(_hide_private_files, context, stack, facts)
+    choices, shipments, private_paths = _pack(stack, facts, choices, reader, hide)
     _exit_if_refused(list(_list_problems(stack, choices, shipments)))
     resolved = add_records(
         apply_choices(stack, choices, shipments, find_stored_volumes(stack, facts)), choices, records
     )
+    resolved = evolve(resolved, private_paths=private_paths)
     return ResolvedStack(resolved, choices, build_report(stack, facts, choices, shipments, reader.sources, locate))
 
 
@@ -142,11 +150,11 @@ def _read_local_source(directory: str, path: ProjectPath, left_out: Collection[s
     return evolve(source, is_unshippable_file=bool(source.problem) and not os.path.isdir(path.path))
 
 
-def _fetch_records(context: Context, name: str) -> tuple[PathRecord, ...]:
+def _fetch_history(context: Context, name: str) -> PathHistory:
     try:
         return context.ask_or_raise(ListPathRecords(name), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
-        return () if has_cause(error, ErrorCause.UNKNOWN_MESSAGE) else fail(error)
+        return PathHistory() if has_cause(error, ErrorCause.UNKNOWN_MESSAGE) else fail(error)
 
 
 def _check_copy(context: Context, name: str, source: str, volume: str) -> CopyCheck:
@@ -184,34 +192,82 @@ def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
         frozenset(int(major) >= SUBPATH_ENGINE_MIN for major in engines if major.isdecimal()),
         any(it.is_held and it.version < Feature.PROJECT_PATHS for it in descriptions),
         filled_volumes=frozenset(volume.name for volume in filter(_may_have_data, volumes)),
+        shipped_secrets=frozenset(view.name for view in files if view.kind is FileKind.SECRET) & shipped,
     )
 
 
+def _hide_private_files(
+    context: Context, stack: Stack, facts: ClusterFacts, key: str, name: str, source: LocalSource
+) -> LocalSource:
+    """Return the source of the project path `key`, which is shipped as `name`, with each file private that ever was."""
+    source = hide_declared_secrets(source, stack.files)
+    if facts.private_paths:
+        source = source.hide(lambda entry: was_private(facts.private_paths, key, entry.path))
+    if name not in facts.shipped_secrets or digest_record_marker(key) in facts.private_paths:
+        return source
+    # An older version has shipped a secret. Nobody can read which files it holds, only which ones it does not.
+    mounts = {
+        frozenset(evolve(use, target="") for use in spec.task.files if use.name in (name, f"{name}.part{use.part}"))
+        for spec in facts.services
+    }
+    for uses in filter(None, mounts):
+        source = _hide_unless_deployed_as_public(source, uses, _fetch_public_entries(context, uses))
+    return source if any(mounts) else source.hide(lambda entry: True)
+
+
+def _hide_unless_deployed_as_public(
+    source: LocalSource, uses: Collection[FileReference], public: Mapping[bytes, bytes]
+) -> LocalSource:
+    if any(use.kind is FileKind.SECRET for use in uses):
+        return source.hide(lambda entry: entry.path not in public)
+    # The secret belongs to another release, so any of these files may have been made private since.
+    return source.hide(lambda entry: public.get(entry.path) != entry.data)
+
+
+def _fetch_public_entries(context: Context, uses: Collection[FileReference]) -> dict[bytes, bytes]:
+    """Return the data of each entry in the configs that hold one source, by its path. A damaged archive has none."""
+    configs = sorted((use for use in uses if use.kind is FileKind.CONFIG), key=lambda use: use.part)
+    data = b"".join(context.ask(ReadConfig(use.name, use.number)).data for use in configs)
+    if configs and not configs[0].part:
+        return {b"": data}
+    try:
+        return {entry.path: entry.data for entry in unpack_archives([data], UnpackBudget())}
+    except ArchiveError:
+        return {}
+
+
 def _pack(
-    stack: Stack, facts: ClusterFacts, choices: Mapping[str, Choice], reader: SourceReader
-) -> tuple[dict[str, Choice], dict[str, Shipment]]:
-    """Return the shipments, and the choices with a refusal for each source that cannot be packed.
+    stack: Stack,
+    facts: ClusterFacts,
+    choices: Mapping[str, Choice],
+    reader: SourceReader,
+    hide: Callable[[str, str, LocalSource], LocalSource],
+) -> tuple[dict[str, Choice], dict[str, Shipment], tuple[str, ...]]:
+    """Return the choices with a refusal for each source that cannot be packed, the shipments, and the digests of their
+    private files. `hide` is `_hide_private_files` with its first arguments.
 
     Packing is slow, so it ends as soon as a limit of a service or of the stack is exceeded. The remaining shipments are
     then empty, and `find_shipping_problems` reports the limit.
     """
-    result = dict(choices)
+    result, digests = dict(choices), list[str]()
     shipped = [(path, choice) for path in stack.paths if isinstance(choice := choices[path.key], FilesChoice)]
     shipments = {path.key: Shipment(choice.source, (), ()) for path, choice in shipped}
     for path, choice in shipped:
         if any(find_shipping_problems(_map_mounted(stack, shipments))):
             break
+        source = hide(path.key, choice.name, reader.load(path))
+        digests += list_private_digests(source, path.key)
         try:
-            result[path.key], shipments[path.key] = _pack_path(stack, path, choice, reader.load(path))
+            result[path.key], shipments[path.key] = _pack_path(stack, path, choice, source)
         except SourceTooLargeError as error:
             result[path.key] = Refusal(str(error), describe_import(stack, facts, path, choice.source))
-    return result, shipments
+    return result, shipments, merge_digests((), digests)
 
 
 def _pack_path(stack: Stack, path: ProjectPath, choice: FilesChoice, source: LocalSource) -> tuple[Choice, Shipment]:
     if (source.kind, source.size_bytes) != (choice.source.kind, choice.source.size_bytes):
         return Refusal("changed while it was being read", "deploy again"), Shipment(choice.source, (), ())
-    shipment = ship_source(hide_declared_secrets(source, stack.files), stack.name, choice.name)
+    shipment = ship_source(source, stack.name, choice.name)
     files = [evolve(it, labels={**it.labels, PATH_LABEL: path.key}) for it in shipment.files]  # for `stack export`
     return choice, evolve(shipment, source=choice.source, files=tuple(files))
 

@@ -11,11 +11,16 @@ from pathlib import Path
 from attrs import evolve
 
 from swarm.classes import frozen
-from swarm.commands.common.context import exit_with_error
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, exit_with_error
+from swarm.commands.compose.project_paths import get_ending
 from swarm.commands.takeover.node import ProjectNode
 from swarm.model.compose_projects import HostFile, HostPath, HostPathKind
+from swarm.model.path_records import is_within
+from swarm.model.private_paths import digest_path, is_world_readable, was_private
 from swarm.model.shipped_files import SOURCE_BYTES_MAX
 from swarm.ports.storage.local_sources import LocalSource, SourceKind, examine_source
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.compose_imports import ReadProjectPath
 
 
 @frozen
@@ -42,12 +47,44 @@ class Mirror:
         return evolve(source, owner=min(owners)[2]) if source.owner and owners else source
 
 
-def fetch_mirror(node: ProjectNode, path: str, found: HostPath, directory: Path) -> Mirror:
-    """Copy a path into `directory`, if it is small. `found` is the result of its survey."""
+def fetch_tree(node: ProjectNode, path: str, found: HostPath, *, has_checkout: bool) -> HostPath:
+    """Return a path with its files, if it could be shipped. `found` is the result of its survey.
+
+    With a checkout, only the modes matter, and a path that the node cannot read counts as private.
+    """
     is_readable = found.kind in (HostPathKind.FILE, HostPathKind.DIRECTORY) and not found.content.is_database
-    files = node.read_tree(path).files if is_readable and found.size_bytes <= SOURCE_BYTES_MAX else ()
-    if not files:
-        return Mirror(is_missing=found.kind is HostPathKind.MISSING)
+    if not is_readable or found.size_bytes > SOURCE_BYTES_MAX:
+        return found
+    if not has_checkout:
+        return node.read_tree(path)
+    try:
+        request = ReadProjectPath(node.project.node_id, path, wants_files=True)
+        return node.context.ask_or_raise(request, DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError:
+        return evolve(found, private_path=path)
+
+
+def hide_private_on_node(source: LocalSource, tree: HostPath, path: str, key: str) -> LocalSource:
+    """Return a mirror or a checkout of the project path `key` with each entry private that is private on the node.
+
+    `tree` is the result of `fetch_tree` for the node's `path`. As in a deploy, the directory from which the Compose
+    file names the path, and those above it, make nothing private.
+    """
+    ending = get_ending(key)
+    if tree.private_path is None:  # an older node does not say whether the directories in between are private
+        is_all_private = bool(tree.files) and ending.count("/") > 1
+    else:
+        is_all_private = bool(tree.private_path) and not is_within(path.removesuffix(ending) or "/", tree.private_path)
+    private = {
+        digest_path(key, b"" if it.name == b"." else it.name) for it in tree.files if not is_world_readable(it.mode)
+    }
+    return source.hide(lambda entry: is_all_private or was_private(private, key, entry.path))
+
+
+def make_mirror(tree: HostPath, path: str, directory: Path) -> Mirror:
+    """Copy the result of `fetch_tree` for the node's `path` into `directory`."""
+    if not (files := tree.files):
+        return Mirror(is_missing=tree.kind is HostPathKind.MISSING)
     root = Path(tempfile.mkdtemp(dir=directory), Path(path).name or "root")  # the name shows that `.env` is private
     write_mirror(files, root)
     return Mirror(root, files)

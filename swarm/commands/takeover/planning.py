@@ -29,7 +29,7 @@ from swarm.commands.takeover.data import (
     plan_data,
 )
 from swarm.commands.takeover.images import find_running_images
-from swarm.commands.takeover.mirrors import Mirror, fetch_mirror
+from swarm.commands.takeover.mirrors import Mirror, fetch_tree, hide_private_on_node, make_mirror
 from swarm.commands.takeover.node import ProjectNode
 from swarm.commands.takeover.path_kinds import choose_kinds, describe_shipped_paths, is_data_directory, locate_paths
 from swarm.model.compose_projects import ComposeProject
@@ -129,16 +129,19 @@ def _resolve_paths(
     """
     on_node, local = locate_paths(stack, node.project), {path.key: path.path for path in stack.paths}
     found = {key: node.survey(path) for key, path in on_node.items()}
-    fetched = {
-        path.key: fetch_mirror(node, on_node[path.key], found[path.key], mirrors)
+    trees = {
+        path.key: fetch_tree(node, on_node[path.key], found[path.key], has_checkout=mirrors is None)
         for path in stack.paths
-        if mirrors is not None and not is_data_directory(path, found[path.key])
+        if not is_data_directory(path, found[path.key])
     }
+    fetched = {key: make_mirror(tree, on_node[key], mirrors) for key, tree in trees.items() if mirrors is not None}
 
     def examine(path: ProjectPath, left_out: Collection[str] = ()) -> LocalSource:
         if mirrors is None:
-            return examine_source(local[path.key], directory, left_out=left_out)
-        return fetched.get(path.key, Mirror()).examine(left_out)
+            source = examine_source(local[path.key], directory, left_out=left_out)
+        else:
+            source = fetched.get(path.key, Mirror()).examine(left_out)
+        return hide_private_on_node(source, trees.get(path.key, found[path.key]), on_node[path.key], path.key)
 
     shippable = frozenset(path.key for path in stack.paths if examine(path).kind in _SHIPPABLE_KINDS)
     choices = choose_kinds(stack, node.project, found, shippable)

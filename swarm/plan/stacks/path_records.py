@@ -8,19 +8,24 @@ ran, a rollback returns to the earlier record, and a record grants nothing that 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from attrs import evolve
 
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.features import Feature
+from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
 from swarm.model.path_records import list_current_records, map_used_places
+from swarm.model.private_paths import digest_path, digest_record_marker, merge_digests, was_private
 from swarm.model.specs import ServiceSpec
-from swarm.model.stacks import PathKind, PathRecord, StackDeclaration, StackPaths
+from swarm.model.stacks import PathHistory, PathKind, PathRecord, StackDeclaration, StackPaths
+from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.model.users import User
 from swarm.model.volumes.inventory import DataMountKind
+from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.plan.nodes.host_paths import may_bind
+from swarm.plan.stacks.conflicts import Conflict
 
 RECORDS_PER_PATH_MAX = 4
 """The number of records that are kept for a path, so that a rollback finds the earlier ones."""
@@ -63,6 +68,11 @@ def read_paths(view: StoreView, name: str) -> StackPaths:
     return evolve(paths, records=rank_records(paths.records, paths.proposed, specs))
 
 
+def read_path_history(view: StoreView, name: str) -> PathHistory:
+    """Return what a client must know in order to resolve a stack's paths."""
+    return PathHistory(list_client_records(view, name), read_paths(view, name).private_paths)
+
+
 def list_client_records(view: StoreView, name: str) -> tuple[PathRecord, ...]:
     """Return the current record of each path, followed by a record for each host directory that a removed service last wrote to.
 
@@ -83,7 +93,10 @@ def _list_specs(view: StoreView, name: str) -> list[ServiceSpec]:
 
 def write_paths(view: StoreView, paths: StackPaths) -> Transaction:
     """Return the transaction that stores a stack's paths. It is empty if they are unchanged, or cannot be stored yet."""
-    stored, is_empty = view.stacks.get_paths(paths.name), not (paths.records or paths.proposed or paths.copies)
+    stored, is_empty = (
+        view.stacks.get_paths(paths.name),
+        not (paths.records or paths.proposed or paths.copies or paths.private_paths),
+    )
     if stored is None:
         return () if is_empty or not view.versions.supports(Feature.PATH_RECORDS) else (Create(paths),)
     if is_empty:
@@ -107,8 +120,36 @@ def propose_records(
         # Drop host paths that this user may not mount. Otherwise an admin's later deploy would mount the recorded host
         # path, and a rollback would replace a bind mount of `origin` with the volume.
         proposed = tuple([evolve(it, origin="") for it in proposed if it.kind is not PathKind.BIND])
-    paths = evolve(paths, records=rank_records(paths.records, proposed, specs))
+    private_paths = merge_digests(paths.private_paths, declaration.private_paths)
+    paths = evolve(paths, records=rank_records(paths.records, proposed, specs), private_paths=private_paths)
     return write_paths(view, evolve(paths, proposed=proposed) if starts_release else paths)
+
+
+def record_older_secrets(view: StoreView, name: str) -> Transaction:
+    """Return the transaction that records a whole path as private if an older version has shipped a secret for it.
+
+    It precedes a stack's removal, after which nothing would show which of the path's files were private.
+    """
+    paths = read_paths(view, name)
+    shipped = [it for it in view.files.all() if SHIPPED_LABEL in it.labels and it.labels.get(STACK_LABEL) == name]
+    keys = {it.labels[PATH_LABEL] for it in shipped if it.kind is FileKind.SECRET and PATH_LABEL in it.labels}
+    added = [digest_path(key) for key in keys if digest_record_marker(key) not in paths.private_paths]
+    return write_paths(view, evolve(paths, private_paths=merge_digests(paths.private_paths, added))) if added else ()
+
+
+def find_disclosures(view: StoreView, declaration: StackDeclaration) -> Iterator[Conflict]:
+    """Yield a conflict for each config in which an older client would ship a path that was private as a whole."""
+    paths = view.stacks.get_paths(declaration.name)
+    if declaration.paths is not None or paths is None:
+        return
+    digests = frozenset(paths.private_paths)
+    for file in declaration.files:
+        key = file.labels.get(PATH_LABEL, "") if SHIPPED_LABEL in file.labels else ""
+        if key and file.kind is FileKind.CONFIG and was_private(digests, key):
+            text = (
+                f"{key} was private, but every user could now read it: run `chmod o-rwx` on it, or upgrade this command"
+            )
+            yield Conflict(file.kind.value, file.name, text)
 
 
 def maintain_paths(view: StoreView, name: str) -> Transaction:
@@ -126,8 +167,13 @@ def maintain_paths(view: StoreView, name: str) -> Transaction:
 def _forget_removed_stacks(view: StoreView) -> Transaction:
     """Delete the path records of removed stacks beyond `REMOVED_STACKS_MAX`, oldest first.
 
-    Stacks that have written to a host directory are deleted last.
+    Stacks that have written to a host directory are deleted last, and before them those that have shipped private files.
     """
+
+    def rank(paths: StackPaths) -> tuple[bool, bool, int]:
+        has_written = any(it.kind is PathKind.BIND and it.is_written for it in paths.records)
+        return has_written, bool(paths.private_paths), paths.version
+
     removed = [it for it in view.stacks.list_paths() if view.stacks.get(it.name) is None]
-    removed.sort(key=lambda it: (any(one.kind is PathKind.BIND and one.is_written for one in it.records), it.version))
+    removed.sort(key=rank)
     return tuple([Delete(Kind.STACK_PATHS, it.id, it.version) for it in removed[:-REMOVED_STACKS_MAX]])

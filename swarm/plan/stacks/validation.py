@@ -54,7 +54,7 @@ from swarm.plan.stacks.declarations import find_declaration_problem
 from swarm.plan.stacks.downtime import describe_downtime
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, read_inventory
 from swarm.plan.stacks.path_copies import find_outdated_choices, undo_copies
-from swarm.plan.stacks.path_records import propose_records
+from swarm.plan.stacks.path_records import find_disclosures, propose_records
 from swarm.plan.stacks.rollback import (
     build_restored_declaration,
     choose_rollback_target,
@@ -133,6 +133,7 @@ def propose_deploy(
     user = find_author(scratch, NodeId(draft.author))
     existing = yield from _read_existing_objects(scratch, draft, declaration, user)
     conflicts = [*find_conflicts(declaration, existing), *find_outdated_choices(scratch, declaration)]
+    conflicts += find_disclosures(scratch, declaration)
     warnings = list(_find_creator_warnings(scratch, user, draft.stack))
     warnings += warn_about_rules_on_paths(scratch, declaration.services)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from enum import Enum, auto
 from itertools import islice
@@ -18,6 +18,7 @@ from itertools import islice
 from attrs import define, evolve, field
 
 from swarm.classes import frozen
+from swarm.model.private_paths import is_world_readable
 from swarm.model.shipped_files import (
     DEPTH_MAX,
     MODE_MASK,
@@ -106,6 +107,12 @@ class LocalSource:
         """A phrase such as `6 files, 14 KiB`."""
         return f"{pluralize(self.file_count, 'file')}, {format_size(self.size_bytes)}"
 
+    def hide(self, is_private: Callable[[Entry], bool]) -> LocalSource:
+        """Return a copy in which the chosen entries are private too. A directory's content must be chosen with it."""
+        hidden = {entry.path: entry for entry in self.public if is_private(entry)}
+        public = tuple([entry for entry in self.public if entry.path not in hidden])
+        return evolve(self, public=public, private=(*self.private, *hidden.values()))
+
     def drop_data(self) -> LocalSource:
         """Return a copy without the files' data, to save memory. The path must be read again before it is shipped."""
         public, private = (tuple([evolve(it, data=b"") for it in entries]) for entries in (self.public, self.private))
@@ -161,14 +168,9 @@ def _is_below_private_directory(path: str, start: str) -> bool:
     """Return whether a directory above `path` is not world-readable, other than `start` and those above it."""
     shared = os.path.commonpath([path, start])
     while len(path := os.path.dirname(path)) > len(shared):
-        if not _is_world_readable(os.stat(path)):
+        if not is_world_readable(os.stat(path).st_mode):
             return True
     return False
-
-
-def _is_world_readable(status: os.stat_result) -> bool:
-    bits = stat.S_IROTH | (stat.S_IXOTH if stat.S_ISDIR(status.st_mode) else 0)
-    return status.st_mode & bits == bits
 
 
 @contextmanager
@@ -231,7 +233,7 @@ class _Walk:
         if not _is_file_or_directory(status):
             raise _UnshippableError(SourceKind.UNUSABLE, "changed while it was being read")
         is_directory = stat.S_ISDIR(status.st_mode)
-        is_private = is_private or not _is_world_readable(status)
+        is_private = is_private or not is_world_readable(status.st_mode)
         if is_private:
             self.owners.append((is_directory, status.st_uid == 0, status.st_uid, status.st_gid))
         mode = status.st_mode & MODE_MASK

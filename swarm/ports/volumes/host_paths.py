@@ -15,6 +15,7 @@ from contextlib import closing
 from pathlib import Path
 
 from swarm.model.compose_projects import HostFile, HostPath, HostPathKind
+from swarm.model.private_paths import is_world_readable
 from swarm.ports.volumes import tree_files
 from swarm.ports.volumes.content_scan import scan_directory
 from swarm.ports.volumes.disk_reserve import DiskReserve
@@ -50,15 +51,20 @@ def survey_path(path: str) -> HostPath:
 
 
 def read_small_tree(path: str) -> HostPath:
-    """Return the kind of a path, and its files unless they exceed `SMALL_TREE_BYTES_MAX`."""
+    """Return the kind of a path, whether it is private, and its files unless they exceed `SMALL_TREE_BYTES_MAX`."""
     kind, root = _classify_path(path), Path(path).resolve()
+    if kind not in (HostPathKind.FILE, HostPathKind.DIRECTORY):
+        return HostPath(kind)
+    private = next((str(it) for it in (root, *root.parents) if not is_world_readable(it.stat().st_mode)), "")
+    return HostPath(kind, files=_read_small_files(root, kind), private_path=private)
+
+
+def _read_small_files(root: Path, kind: HostPathKind) -> tuple[HostFile, ...]:
     if kind is HostPathKind.FILE:
         with root.open("rb") as file:
             info = os.fstat(file.fileno())
             only = HostFile(b".", info.st_mode, file.read(SMALL_TREE_BYTES_MAX + 1), (info.st_uid, info.st_gid))
-        return HostPath(kind, files=(only,) if len(only.data) <= SMALL_TREE_BYTES_MAX else ())
-    if kind is not HostPathKind.DIRECTORY:
-        return HostPath(kind)
+        return (only,) if len(only.data) <= SMALL_TREE_BYTES_MAX else ()
     files, room_bytes = [], SMALL_TREE_BYTES_MAX
     with closing(tree_files.walk(root)) as tree:
         for entry in tree:
@@ -70,9 +76,9 @@ def read_small_tree(path: str) -> HostPath:
                     data = file.read(room_bytes + 1)
             room_bytes -= len(name) + len(data) + _ENTRY_OVERHEAD_BYTES
             if room_bytes < 0:
-                return HostPath(kind)
+                return ()
             files.append(HostFile(name, entry.info.st_mode, data, (entry.info.st_uid, entry.info.st_gid)))
-    return HostPath(kind, files=tuple(files))
+    return tuple(files)
 
 
 def _classify_path(path: str) -> HostPathKind:

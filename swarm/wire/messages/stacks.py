@@ -23,7 +23,7 @@ from swarm.model.stacks import (
     COPY_STEP_KIND,
     CopyCheck,
     FailurePolicy,
-    PathRecord,
+    PathHistory,
     Release,
     ReleaseStep,
     StackDeclaration,
@@ -175,8 +175,8 @@ class WatchRelease(Subscribe[ReleaseProgress]):
 @allow(UserRole.VIEWER)
 @audited(AuditScope.DENIALS)
 @frozen
-class ListPathRecords(Request[tuple[PathRecord, ...]]):
-    """List what the project paths of a stack mean, even if the stack has been removed. See `list_client_records`."""
+class ListPathRecords(Request[PathHistory]):
+    """List what the project paths of a stack mean, even if the stack has been removed."""
 
     name: str
 

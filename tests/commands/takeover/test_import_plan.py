@@ -18,7 +18,7 @@ from swarm.commands.compose.stack import read_stack
 from swarm.commands.takeover import drift
 from swarm.commands.takeover.data import describe_undo_obstacles, plan_data
 from swarm.commands.takeover.images import find_running_images
-from swarm.commands.takeover.mirrors import Mirror, write_mirror
+from swarm.commands.takeover.mirrors import Mirror, hide_private_on_node, make_mirror, write_mirror
 from swarm.commands.takeover.path_kinds import choose_kinds, describe_shipped_paths, locate_paths
 from swarm.model.compose_projects import (
     ComposeProject,
@@ -38,6 +38,8 @@ from swarm.model.reports.views import VolumeView
 from swarm.model.specs import Mount
 from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.plan.stacks.specs import merge_with_stored_spec
+from swarm.ports.storage.local_sources import examine_source
+from swarm.ports.volumes.host_paths import read_small_tree
 
 IMAGE = ProjectImage("sha256:1", "db", env=("PATH=/bin",), entrypoint=("init",), args=("serve",))
 DB = ProjectContainer("1", "shop-db-1", "db", IMAGE, created_at=100, env=("PATH=/bin",), command=("init", "serve"))
@@ -336,3 +338,29 @@ def test_mirror_stays_in_its_directory(tmp_path, name):
     with pytest.raises(SystemExit):
         write_mirror(files, tmp_path / "conf")
     assert os.listdir(tmp_path) == ["conf"]
+
+
+@pytest.mark.parametrize(
+    ("private", "key", "public"),
+    [
+        ("private", "./private/conf/db.ini", []),
+        ("private", "./private/conf", []),
+        ("private/conf/db.ini", "./private", [b"", b"conf", b"link"]),
+        ("private/conf", "./private", [b"", b"link"]),
+        (".", "./private/conf", [b"", b"db.ini"]),
+    ],
+)
+def test_what_is_private_on_the_node_stays_private_in_a_copy_with_other_modes(tmp_path, private, key, public):
+    for project in (tmp_path / "node", tmp_path / "checkout"):
+        (project / "private/conf").mkdir(parents=True)
+        (project / "private/conf/db.ini").write_text("password")
+        (project / "private/link").symlink_to("conf")
+        for path in (project, *project.rglob("*")):
+            path.chmod(0o755)
+    (tmp_path / "node" / private).chmod(0o700)
+    path, checkout = str(tmp_path / "node" / key), tmp_path / "checkout"
+    tree = read_small_tree(path)
+    for source in (make_mirror(tree, path, tmp_path).examine(()), examine_source(str(checkout / key), str(checkout))):
+        assert [entry.path for entry in hide_private_on_node(source, tree, path, key).public] == public
+        from_older_node = hide_private_on_node(source, evolve(tree, private_path=None), path, key)
+        assert {entry.path for entry in from_older_node.public} <= set(public)
