@@ -11,7 +11,7 @@ from attrs import evolve
 
 from swarm.actors.dispatcher import sessions
 from swarm.actors.ingress.messages import ReadProxyStatus
-from swarm.actors.ingress.node_proxy import MESH_ERROR
+from swarm.actors.ingress.node_proxy import MESH_ERROR, UPGRADE_CHECK_S
 from swarm.actors.ingress.waiting import wait_for_proxies
 from swarm.actors.store.messages import ProposeChanges
 from swarm.model.certificates import HostCertificate
@@ -194,9 +194,14 @@ def test_problems_of_a_proxy_are_reported_until_they_are_fixed() -> None:
         proxy.start_error = ""
         await world.converge(15, stays_s=1)
         assert get_description(world, "w1").refused_certificates == ((HOST, "the key is too small"),)
-        proxy.has_new_binary = True
+        proxy.has_new_binary, proxy.start_error = True, "a library is missing"
         await trio.sleep(25)
         assert [get_description(world, name).has_outdated_proxy for name in world.nodes] == [False, True]
+        await trio.sleep(8 * UPGRADE_CHECK_S)
+        assert 1 < proxy.reloads <= 4
+        proxy.start_error = ""
+        await trio.sleep(9 * UPGRADE_CHECK_S)
+        assert not get_description(world, "w1").has_outdated_proxy
 
     assert_no_violations("ingress-errors", story)
 

@@ -50,6 +50,8 @@ RESUBSCRIBE_S_MAX = 4.0
 """The maximum delay, in seconds, before a broken stream is reopened. A new session reopens it at once."""
 STABLE_RUN_S = 60.0
 """The uptime, in seconds, that resets the proxy's restart backoff."""
+UPGRADE_CHECK_S, UPGRADE_CHECK_S_MAX = 60.0, 3600.0
+"""Seconds between checks for a replaced program or library, and the limit to which they grow while the reload fails."""
 MESH_TIMEOUT_S = 10.0
 """Seconds to wait for the routing mesh to open the hidden ports, through which the proxy reaches the routed services.
 After that, the node reports an error.
@@ -219,8 +221,17 @@ class ProxyActor(Actor):
         self._confirm_if_served()
 
     async def _watch_for_exit(self, proxy: Proxy) -> None:
-        started_at = trio.current_time()
-        await proxy.wait_for_exit()
+        """Wait until the proxy exits. Meanwhile, have it reloaded when a package upgrade has replaced its code."""
+        started_at, delay_s = trio.current_time(), UPGRADE_CHECK_S
+        while True:
+            with trio.move_on_after(delay_s):
+                await proxy.wait_for_exit()
+                break
+            if proxy.is_binary_replaced():
+                self.call_soon(self._reconciler.trigger)
+                delay_s = min(2 * delay_s, UPGRADE_CHECK_S_MAX)
+            else:
+                delay_s = UPGRADE_CHECK_S
         await self.call_in_turn(self._handle_exit, proxy, trio.current_time() - started_at)
 
     def _handle_exit(self, proxy: Proxy, uptime_s: float) -> None:

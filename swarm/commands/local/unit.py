@@ -42,7 +42,7 @@ ConditionPathExists=|{start_socket}
 [Service]
 # The start is complete once the node answers commands, even if it is locked or has no leader.
 Type=notify
-ExecStart={command}
+{needrestart}ExecStart={command}
 # Keeps this `swarm up` from creating a cluster by itself.
 Environment={unit_variable}=1
 # A slow machine may take long to load a large cluster's state; a second attempt would be no faster.
@@ -88,6 +88,12 @@ _OOM_PROTECTION = f"""\
 # When memory runs out, the kernel should kill a task, not the node. Tasks do not inherit this.
 OOMScoreAdjust={PROTECTED_SCORE}
 """
+_NEEDRESTART_EXEMPTION = """\
+# On Ubuntu, needrestart would restart the node after unattended upgrades, with no regard for the quorum, leases or
+# autolock. The node reloads its proxy by itself, and `swarm doctor` reports other programs. An existing file is kept.
+ExecStartPre=-/bin/sh -c '[ ! -d /etc/apt ] || [ -e "$$0" ] || { mkdir -p "$$(dirname "$$0")" && echo "$$1" >"$$0"; }' \
+/etc/needrestart/conf.d/trio-swarm.conf '$$nrconf{override_rc}{qr(^swarm[.]service)} = 0;'
+"""
 _CHARACTERS_TO_QUOTE = frozenset(" \t\"'\\;")
 
 
@@ -115,6 +121,7 @@ def render_unit(swarm_command: Sequence[str], state_dir: Path, *, is_system_unit
         start_socket=str(state_dir / START_SOCKET_NAME).replace("%", "%%"),
         keep_script=_KEEP_SCRIPT.replace("$", "$$"),
         oom_protection=_OOM_PROTECTION if is_system_unit else "",
+        needrestart=_NEEDRESTART_EXEMPTION if is_system_unit else "",
         unit_variable=UNIT_VARIABLE,
         watchdog_variable=WATCHDOG_VARIABLE,
         command=" ".join(map(_quote_argument, (*swarm_command, "up", *of_node))),

@@ -75,7 +75,7 @@ class Check(StrEnum):
     RUNTIME = "runtime"
     """Docker Engine has stopped, stalled or lost its firewall rules."""
     PROGRAM = "program"
-    """`ip`, `nft`, `wg` or `restic` is missing."""
+    """`ip`, `nft`, `wg` or `restic` is missing, or a program runs a replaced library."""
     OFFER = "offer"
     """A node cannot provide published ports or networks."""
     PUBLISHED_PORT = "published-port"

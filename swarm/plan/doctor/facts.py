@@ -175,6 +175,8 @@ class MachineFacts:
     """The UDP ports of the VXLAN devices that accept packets from any machine, because their filter is missing."""
     dropped_sources: tuple[str, ...] = ()
     """Some of the addresses whose VXLAN packets the node has dropped recently, and would still drop."""
+    outdated_programs: tuple[str, ...] = field(default=(), metadata=ungated("an older leader does not report them"))
+    """The names of the node's programs that still run code that a package upgrade has replaced, apart from the proxy."""
 
     @property
     def disk(self) -> DiskSpace:

@@ -10,6 +10,7 @@ from swarm.model.text.quantities import format_size
 from swarm.plan.conditions.disks import is_full, lacks_inodes, lacks_space
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, format_disk_usage_command, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding, KernelTable, KernelTableName, MachineFacts
+from swarm.plan.formatting import format_list
 
 DISK_FLUSH_MAX_S = 0.1
 """The longest acceptable disk flush, in seconds. Every cluster change waits for one flush on a majority of managers.
@@ -134,6 +135,9 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
             "networks outside the cluster cannot connect outward. Restarting the engine also restarts its containers"
         )
         yield make_finding(Check.RUNTIME, text, "systemctl restart docker")
+    if facts.outdated_programs:
+        text = f"a package upgrade has replaced code that is still in use by {format_list(facts.outdated_programs)}"
+        yield Finding(Check.PROGRAM, text, f"swarm node reboot {quote_for_shell(node)}", node, is_suggestion=True)
 
 
 def _describe_full_table(table: KernelTable, pid: int) -> tuple[str, str]:

@@ -88,7 +88,7 @@ def assess_ingress_nodes(view: StoreView) -> IngressHealth:
         for port, reason in node.description.refused_ports:
             refused_ports.setdefault(port, []).append((name, truncate_text(reason, NODE_TEXT_CHARS_MAX)))
         if node.description.has_outdated_proxy:
-            text = f"{name} still runs the HAProxy binary that an upgrade has replaced"
+            text = f"{name} still runs a proxy whose program or library an upgrade has replaced"
             problems.append(RouteProblem(ProblemKind.PROXY_OUTDATED, Severity.NOTE, text, name))
         for host, reason in node.description.refused_certificates:
             if is_limitation(node.description, reason):

@@ -4,7 +4,7 @@ The routes and access rules are entries in one HAProxy map, which is a key-value
 chain and private key form one PEM text, called a bundle.
 
 Every change goes both to the running process, through its runtime API, and to the files from which the next process
-starts. A new process is needed only if the ports, the configuration template or the HAProxy binary change. The new
+starts. A new process is needed only if the ports, the configuration template, the binary or a library change. The new
 process takes over the listening sockets, and the old process finishes its requests.
 
 `apply` may be interrupted at any point, by an error, a cancellation or a crash of the daemon. The next call then
@@ -104,6 +104,8 @@ class HAProxy:
         """The PEM bundle that HAProxy rejected and the reason, by host. The same bundle is not sent to HAProxy again."""
         self._counters: tuple[processes.ProcessId | None, tuple[RouteCounters, ...]] = None, ()
         """The process whose counters were read last, and the result."""
+        self._deleted_at_start: frozenset[str] = frozenset()
+        """The files that the process had lost as soon as it started. Another reload would not bring them back."""
 
     async def restore(self) -> bool:
         """Adopt the running process, or start one from the files. Return False if there are no files."""
@@ -171,8 +173,8 @@ class HAProxy:
             return LogChunk(end_offset=offset)
 
     def is_binary_replaced(self) -> bool:
-        """Return True if the running process's binary has been upgraded or removed."""
-        return self._process is not None and self._process.is_binary_replaced
+        """Return True if the running process's binary or one of its libraries has been upgraded or removed."""
+        return self._process is not None and bool(self._process.replaced_code - self._deleted_at_start)
 
     async def stop(self) -> None:
         """Stop all of the proxy's processes and remove its files. The log is kept."""
@@ -286,20 +288,20 @@ class HAProxy:
             files.write_pending_hosts(self._bundles)
             self._process = proxy_process.start_process(*arguments)
             self._pending_hosts = set(self._bundles)
-        self._is_map_synced = True
+        self._is_map_synced, self._deleted_at_start = True, self._process.replaced_code
 
     async def _reload_if_outdated(self, files: ProxyFiles, process: ProxyProcess, config: str) -> None:
         has_other_config = process.config_digest != proxy_process.compute_config_digest(config)
         if await threads.run_sync(files.read_config) != config:
             await threads.run_sync(files.write_config, config)
-        if not has_other_config and not process.is_binary_replaced:
+        if not has_other_config and not self.is_binary_replaced():
             return
         try:
             await self._start(files, config)
         except ProxyError as error:
             if has_other_config:
                 raise
-            log.warning("cannot switch to the new HAProxy binary, so the old one keeps serving: %s", error)
+            log.warning("cannot switch to the upgraded HAProxy, so the old one keeps serving: %s", error)
         await self._sync_certificates(files, dict(self._bundles))
 
     async def _sync_map(self, files: ProxyFiles, new_map: ProxyMap) -> None:

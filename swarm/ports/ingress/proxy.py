@@ -40,7 +40,7 @@ class Proxy(Protocol):
         """Return the counters of the routes that have received requests, or nothing if the proxy is not running."""
 
     def is_binary_replaced(self) -> bool:
-        """Return True if the proxy's program has been upgraded since it started. The next `apply` reloads it."""
+        """Return True if the proxy's program or a library has been upgraded since it started. The next `apply` reloads it."""
 
     async def read_log(self, offset: int) -> LogChunk:
         """Return the newest lines of the access log that follow the position `offset`."""

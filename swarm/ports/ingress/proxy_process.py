@@ -29,6 +29,7 @@ from swarm.ports.ingress.proxy_files import CONFIG_FILE
 from swarm.ports.network.tools import find_tool
 from swarm.ports.system import accounts, processes
 from swarm.ports.system.processes import ProcessId
+from swarm.ports.system.replaced_code import list_replaced_code
 
 START_TIMEOUT_S = 120.0
 """The time limit for a start, most of which is spent loading certificates."""
@@ -84,11 +85,13 @@ class ProxyProcess:
 
     @property
     def is_binary_replaced(self) -> bool:
-        """Whether the program's file has been upgraded or removed since the process started."""
-        try:
-            return os.readlink(f"/proc/{self.id.pid}/exe").endswith(" (deleted)")
-        except OSError:
-            return False
+        """Whether the program or one of its libraries has been upgraded or removed since the process started."""
+        return bool(self.replaced_code)
+
+    @property
+    def replaced_code(self) -> frozenset[str]:
+        """The paths of those files."""
+        return list_replaced_code(self.id.pid)
 
 
 def compute_config_digest(config: str) -> str:

@@ -27,6 +27,7 @@ from swarm.ports.system.kernel_tables import (
     list_joined_networks,
     read_kernel_tables,
 )
+from swarm.ports.system.replaced_code import list_outdated_programs
 from swarm.ports.system.restic_version import read_restic_version
 
 FSYNC_SAMPLES = 5
@@ -71,6 +72,7 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         has_lost_engine_rules=has_table(STAND_IN_TABLE, NFPROTO_INET),
         open_overlay_ports=open_overlay_ports,
         dropped_sources=dropped_sources,
+        outdated_programs=list_outdated_programs(),
         has_watchdog=_has_watchdog(),
         load=os.getloadavg()[0] / (os.cpu_count() or 1),
         installed_version=read_installed_version(Path(swarm.__file__)),

@@ -31,6 +31,8 @@ class MemoryProxy:
     has_new_binary: bool = False
     """Whether the program was replaced after the proxy had started."""
     starts: int = 0
+    reloads: int = 0
+    """The number of attempts to switch to a replaced program."""
     on_change: Callable[[], None] = lambda: None
     """A callback that runs after the daemon has changed or removed `files`."""
     _exited: trio.Event = field(factory=trio.Event, init=False)
@@ -59,6 +61,9 @@ class MemoryProxy:
     async def apply(self, state: ProxyState) -> Mapping[str, str]:
         await trio.sleep(self.work_s)
         self._start()
+        if self.has_new_binary:  # The old process keeps serving if the new one cannot start.
+            self.reloads += 1
+            self.has_new_binary = bool(self.start_error)
         accepted = {host: each for host, each in state.certificates.items() if host not in self.refused}
         self.files = evolve(state, certificates=accepted)
         self.on_change()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -44,6 +45,18 @@ def test_watchdog_waits_for_a_drill(monkeypatch: pytest.MonkeyPatch, value: str,
     watchdog.allow_pause(600)
     watchdog.ping()
     assert [int(text.partition("WATCHDOG_USEC=")[2]) / 1e6 for text in sent] == pytest.approx(expected, abs=30)
+
+
+def test_unit_exempts_the_node_from_needrestart_unless_the_owner_has_decided(tmp_path: Path) -> None:
+    line = parse_unit_settings(render_unit(("swarm",), Path("/n"), is_system_unit=True))["ExecStartPre"]
+    command = shlex.split(line.removeprefix("-").replace("$$", "$").replace("/etc/", f"{tmp_path}/"))
+    file = tmp_path / "needrestart/conf.d/trio-swarm.conf"
+    (tmp_path / "apt").mkdir()
+    subprocess.run(command, check=True)
+    assert file.read_text() == "$nrconf{override_rc}{qr(^swarm[.]service)} = 0;\n"
+    file.write_text("")
+    subprocess.run(command, check=True)
+    assert file.read_text() == ""
 
 
 def test_user_unit_is_wanted_by_default_target() -> None:

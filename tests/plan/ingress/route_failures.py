@@ -251,7 +251,7 @@ FAILURES = (
     RouteFailure(
         "replaced-binary",
         lambda world: world.describe_nodes("w2", has_outdated_proxy=True),
-        "w2 still runs the HAProxy binary that an upgrade has replaced", "active", is_suggestion=True,
+        "w2 still runs a proxy whose program or library an upgrade has replaced", "active", is_suggestion=True,
     ),
     RouteFailure(
         "no-node-matches",

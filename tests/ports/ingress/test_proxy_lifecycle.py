@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import socket
@@ -355,6 +356,48 @@ def test_replaced_binary_is_noticed_and_reloaded(rig: Rig, monkeypatch: pytest.M
     rig.apply(make_site("a.test"))
     assert not rig.proxy.is_binary_replaced()
     assert fetch("a.test").status == 200
+
+
+def install_wrapper(rig: Rig, monkeypatch: pytest.MonkeyPatch, script: str) -> tuple[str, Path]:
+    """Make HAProxy start through a shell script, and prefer a copy of libssl. Return the library's two paths."""
+    real, wrapper = find_tool("haproxy"), rig.state_dir / "haproxy"
+    original = re.findall(r"=> (\S+/libssl\S+)", subprocess.check_output(["ldd", real], text=True))[0]
+    copy = Path(shutil.copy(original, rig.state_dir))
+    script = script.format(haproxy=f'LD_LIBRARY_PATH={rig.state_dir} {real} "$@"', original=original, copy=copy)
+    wrapper.write_text(f"#!/bin/sh\nPATH=/usr/bin:/bin\n{script}\n")
+    wrapper.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{rig.state_dir}:{os.environ['PATH']}")
+    return original, copy
+
+
+@needs_haproxy
+def test_replaced_library_is_reloaded_once_and_no_request_is_lost(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    original, copy = install_wrapper(rig, monkeypatch, "{haproxy}")
+    rig.apply(make_site("a.test"))
+    is_done = threading.Event()
+
+    def collect_statuses() -> set[int]:
+        return {fetch("a.test").status for _ in iter(is_done.is_set, True)}
+
+    with ThreadPoolExecutor() as pool:
+        clients = [pool.submit(collect_statuses) for _ in range(3)]
+        try:
+            os.replace(shutil.copy(original, f"{copy}.dpkg-new"), copy)
+            assert rig.proxy.is_binary_replaced()
+            for _ in range(3):
+                rig.apply(make_site("a.test"))
+        finally:
+            is_done.set()
+        assert [client.result() for client in clients] == [{200}] * 3
+    assert (rig.process.number, rig.process.is_binary_replaced) == (2, False)
+
+
+@needs_haproxy
+def test_library_that_every_start_deletes_causes_no_reload(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    install_wrapper(rig, monkeypatch, "cp {original} {copy}; {haproxy}; rm {copy}")
+    for _ in range(3):
+        rig.apply(make_site("a.test"))
+    assert (rig.process.number, rig.process.is_binary_replaced) == (1, True)
 
 
 @needs_haproxy
