@@ -13,6 +13,7 @@ of earlier claimants are refused. Unlike a lock for the whole session, a claim c
 from __future__ import annotations
 
 import base64
+import math
 import os
 import shlex
 import subprocess
@@ -33,6 +34,10 @@ from swarm.runtime.scope import run_shielded
 
 LOGIN_TIMEOUT_S = 300.0
 """Seconds for a login, during which a person may have to type a passphrase or check a host key."""
+LOGIN_RETRY_DELAY_S = 7.0
+"""Seconds between a failed login and the next. `ufw limit` rejects the sixth connection within 30 seconds, and counts the
+rejected ones too, so a client that polls a booting server any faster would never be let in.
+"""
 LOCK_TIMEOUT_S = 1200.0
 """Seconds to wait for another client's script, which may be installing packages."""
 SILENCE_TIMEOUT_S = 120.0
@@ -140,6 +145,7 @@ class SshShell:
         self._password: str | None = None
         self._connection: _Connection | None = None
         self._turn = trio.Lock()
+        self._next_login_at = -math.inf
 
     async def run(self, script: str, arguments: Sequence[str], stdin: bytes, timeout_s: float) -> Result:
         async with self._turn:
@@ -197,10 +203,12 @@ class SshShell:
         """Return a connection that is ready for a request. One whose last request failed or was canceled is replaced."""
         if self._connection is None or not self._connection.is_idle or self._connection.has_ended:
             await self.close()
-            self._connection = await _Connection.open(self._destination, self._report)
+            await trio.sleep_until(self._next_login_at)
             try:
+                self._connection = await _Connection.open(self._destination, self._report)
                 await self._log_in(self._connection)
             except ShellError:
+                self._next_login_at = trio.current_time() + LOGIN_RETRY_DELAY_S
                 await self.close()
                 raise
         self._connection.is_idle = False

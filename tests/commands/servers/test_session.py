@@ -26,7 +26,8 @@ from swarm.commands.servers.session import (
     run_session,
 )
 from swarm.model.ssh import Destination, parse_destination
-from swarm.ports.ssh import SshShell, build_ssh_command
+from swarm.ports import ssh
+from swarm.ports.ssh import ShellError, ShellFailure, SshShell, build_ssh_command
 from tests.commands.servers.fake_ssh import install_fakes
 
 A, B = Destination("a", "admin"), Destination("b")
@@ -303,3 +304,19 @@ async def test_waiting_for_a_server_does_not_repeat_a_wrong_sudo_password(tmp_pa
         await cluster.reconnect()
         await cluster.reconnect()
     assert (tmp_path / "logins").read_text() == "\n" and "sudo refused" in cluster.failures["id"].text
+
+
+async def test_failed_logins_are_too_rare_for_a_firewall_to_block_them(monkeypatch, autojump_clock):
+    """`ufw limit` rejects the sixth connection within 30 seconds, and counts those that it rejects."""
+
+    async def refuse(destination, report):
+        attempts.append(trio.current_time())
+        raise ShellError(ShellFailure.LOGIN)
+
+    attempts = []
+    monkeypatch.setattr(ssh._Connection, "open", refuse)
+    shell = SshShell(B, lambda rejections: None, lambda text: None)
+    for _ in range(6):
+        with pytest.raises(ShellError):
+            await shell.claim()
+    assert attempts[5] - attempts[0] > 30
