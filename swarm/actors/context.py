@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from swarm.ports.backups.restic import Restic
     from swarm.ports.log_files import LogFiles
     from swarm.ports.network.host_network import HostNetwork
+    from swarm.ports.ssh_account import SshAccount
     from swarm.ports.storage.raft_log.store import LogStore
     from swarm.ports.storage.task_files import TaskFiles
     from swarm.ports.storage.task_store import TaskStore
@@ -236,6 +237,10 @@ class NodePorts(Protocol):
 
     def make_restic(self, state: StateDir) -> Restic:
         """Return the interface to restic. Nothing is started, and restic need not be installed."""
+        ...
+
+    def make_ssh_account(self, state: StateDir) -> SshAccount:
+        """Return the interface to the host's SSH account without a shell. The account is not created."""
         ...
 
     def make_tunnel_devices(self) -> TunnelDevices | None:

@@ -226,6 +226,8 @@ class Feature(IntEnum):
     """The alerts for repeated failures, low memory and expiring tokens, which an older leader would never resolve."""
     ALERT_CAUSES = 14
     """The cause of an alert. An older leader posts every alert as a message of its own."""
+    SSH_KEYS = 14
+    """Users' SSH keys, which the managers install in an account without a shell. Only managers need to support them."""
 
 
 VERSION = int(max(Feature))

@@ -13,6 +13,8 @@ from swarm.classes import frozen
 from swarm.model.text.quote import quote_input
 
 SSH_SCHEME = "ssh://"
+LOGIN_ACCOUNT = "swarm-login"
+"""The account without a shell on each manager, whose keys reach only that manager's port."""
 DESTINATION_LENGTH_MAX = 320
 """Enough for the longest DNS name, a user name and a port."""
 _DESTINATION_PATTERN = re.compile(

@@ -97,6 +97,18 @@ def follow_managers(record: SshRecord, managers: Mapping[str, str]) -> SshRecord
     return evolve(record, routes=tuple(addresses), managers=tuple(sorted(filter(None, managers.values()))))
 
 
+def list_manager_servers(record: SshRecord, managers: Mapping[str, str]) -> list[Destination]:
+    """Return the SSH servers of the managers, given as addresses by node ID, as far as the record knows them.
+
+    Only if it knows none, return the managers' advertised hosts, which are often private addresses.
+    """
+    others = {server for node, server in record.nodes.items() if node not in managers}
+    known = [*(address.destination for address in record.routes), *record.nodes.values()]
+    servers = [server for server in dict.fromkeys(known) if server not in others]
+    hosts = sorted(address.rpartition(":")[0].strip("[]") for address in managers.values())
+    return servers or [Destination(host) for host in hosts if host]
+
+
 def _set_addresses(record: SshRecord, *addresses: SshRoute) -> SshRecord:
     by_server: dict[Destination, SshRoute] = {}
     for address in addresses:

@@ -82,6 +82,24 @@ class LoginRecord:
 
 
 @frozen
+class SshKey:
+    """A public key with which a user reaches the managers' port through SSH."""
+
+    text: str
+    """The type and the key in Base64, separated by a space."""
+    comment: str = ""
+
+
+@frozen
+class SshAccountProblem:
+    """The reason why the users' SSH keys do not work on a manager."""
+
+    text: str
+    remedy: str = ""
+    """A shell command to run on that manager, if one helps."""
+
+
+@frozen
 class CredentialUse:
     """The last request that a manager has seen from one login or access token."""
 
@@ -120,6 +138,7 @@ class User:
     logins: tuple[LoginRecord, ...] = ()
     backdated_logins: tuple[str, ...] = field(default=(), metadata=features.since(Feature.ACCESS_TOKENS))
     """The logins, as `login/ID`, that were made after `since` although their certificates are dated earlier."""
+    ssh_keys: tuple[SshKey, ...] = field(default=(), metadata=features.since(Feature.SSH_KEYS))
 
     @property
     def capped_resources(self) -> tuple[str, ...]:

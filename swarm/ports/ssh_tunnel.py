@@ -23,13 +23,15 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import IO, NamedTuple
 
-from swarm.model.ssh import Destination
+from swarm.model.ssh import LOGIN_ACCOUNT, Destination
 from swarm.model.ssh_routes import split_manager_address
 from swarm.ports.network.connection_race import race_connections
 from swarm.ports.network.net import DialError
 from swarm.ports.ssh_command import build_ssh_command
 from swarm.ports.ssh_processes import SshProcesses
 from swarm.ports.ssh_questions import Mailbox, Question, ask_user
+from swarm.ports.ssh_relay import MARKER, REVOKED_TEXT
+from swarm.ports.ssh_relay import REMOTE_COMMAND as REMOTE_COMMAND
 
 TIMEOUT_S = 20.0
 """Seconds for a login or for the start of a session, not counting the time that the user takes to answer."""
@@ -42,23 +44,6 @@ ERROR_LINES_MAX = 5
 _SSH_FAILURE_CODE = 255
 # `ConnectTimeout` is long, because it would include the time in which the user answers a jump host.
 _OPTIONS = ("-a", "-oLogLevel=INFO", "-oConnectTimeout=600", "-oServerAliveInterval=5", "-oServerAliveCountMax=5")
-_MARKER = "swarm-tunnel-is-open"
-_COPY = "dd bs=65536"
-"""A command that writes what it reads at once. The `cat` of uutils 0.8 (Ubuntu 26.04) uses splice(2) instead, which keeps
-sshd's pipe locked while it waits for the socket, so that sshd cannot read the bytes that are already there.
-"""
-_RELAY = (
-    "read -r host port || exit; "
-    # bash cannot limit a connection attempt. This job ends the attempt when the client gives up.
-    "{ read -r; kill $$; } <&0 & "
-    "exec 3<>/dev/tcp/$host/$port; failed=$?; kill -KILL %1; wait 2>/dev/null; [ $failed = 0 ] || exit 1; "
-    f"echo {_MARKER}; "
-    # If the manager closes first, sshd ends the job's input. `wait -n` would sometimes return for the job killed above.
-    # After a failed write, the reader goes on, because it may still hold the manager's last bytes.
-    f"{{ {_COPY} && kill $$; }} <&0 >&3 2>/dev/null & exec {_COPY} <&3 2>/dev/null"
-)
-REMOTE_COMMAND = f"exec bash --norc +o posix -c '{_RELAY}'"
-"""A command that sh, fish and csh read alike, because the quotes enclose no newline, backslash or exclamation mark."""
 
 
 class SshFailed(DialError):
@@ -66,7 +51,26 @@ class SshFailed(DialError):
 
     def __init__(self, destination: Destination, problem: str, remedy: str = "") -> None:
         super().__init__(f"ssh to {destination} failed: {problem}")
-        self.remedy = remedy or f"make `{destination.format_login()} bash -c true` succeed, and run the command again"
+        self.remedy = remedy or _suggest_remedy(destination, problem)
+
+
+def _suggest_remedy(destination: Destination, problem: str) -> str:
+    login = destination.format_login()
+    if destination.user != LOGIN_ACCOUNT:
+        remedy = f"make `{login} bash -c true` succeed, and run the command again"
+    elif "Permission denied" in problem or REVOKED_TEXT in problem:
+        remedy = (
+            f"`{login} -v` shows which keys you offer; an admin adds yours with `swarm user invite NAME --ssh-key FILE`, "
+            "and checks the managers with `swarm doctor`"
+        )
+    else:
+        remedy = f"make `{login}` say that your key works, and run the command again"
+    if "Connection refused" in problem:
+        remedy += (
+            "; if earlier commands worked, a firewall may limit logins, as `ufw limit` does: wait 30 seconds, and share "
+            "one login by setting ControlMaster, ControlPath and ControlPersist in ~/.ssh/config"
+        )
+    return remedy
 
 
 class _Outcome(NamedTuple):
@@ -271,8 +275,8 @@ def _skip_to_marker(connection: socket.socket, received: bytearray) -> bool:
     """Read what has arrived, and return whether it ends with the relay's marker. In TLS, the client speaks first."""
     with suppress(BlockingIOError):
         received += connection.recv(OUTPUT_BYTES_MAX, socket.MSG_DONTWAIT)
-    del received[: -len(_MARKER) - 1]
-    return received == f"{_MARKER}\n".encode()
+    del received[: -len(MARKER) - 1]
+    return received == f"{MARKER}\n".encode()
 
 
 def _read_text(file: IO[bytes]) -> str:

@@ -19,3 +19,9 @@ def parse_web_address(text: str) -> str:
 
 def join_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def get_local_address(listen_address: str) -> str:
+    """Return the address at which a listener is reached from its own host."""
+    host, port = split_address(listen_address)
+    return join_address({"0.0.0.0": LOOPBACK_HOST, "::": "::1"}.get(host, host), port)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol, TypeVar
 
+from swarm.model.ssh import LOGIN_ACCOUNT
 from swarm.model.ssh_routes import SshRoute, parse_route, record_success
 from swarm.ports.network.connection_race import race_connections
 from swarm.ports.network.net import DialError
@@ -57,7 +58,9 @@ def dial_through_ssh(
         own_managers = [
             ssh_address.manager for ssh_address in ssh_addresses if ssh_address.destination == tunnel.destination
         ]
-        addresses = dict.fromkeys([*own_managers, *login.managers])
+        # The account without a shell leads to its own server's manager, whichever address is requested.
+        is_confined = tunnel.destination.user == LOGIN_ACCOUNT
+        addresses = dict.fromkeys(own_managers[:1] if is_confined else [*own_managers, *login.managers])
         attempts = [partial(dial_manager, address, partial(tunnel.connect, address)) for address in addresses]
         manager, problems = race_connections(attempts, delay_s, DialError)  # type: ignore[type-var]  # mypy 2.5 infers C with None
         if manager is not None:

@@ -171,6 +171,7 @@ COMMANDS = {
 AUXILIARY_REQUESTS = """
     ExamineNode ExchangeAccessToken GetImageOrigin GetNames GetRecoveryStatus GetRootCertificate InspectRegistryImage
     JoinWithToken LogIn OfferImage RenewExpiredCertificate RenewLogin ReportManagerLocked ResolveImage WhoAmI
+    CheckSshAccounts
 """
 """The requests that decide no command's role: they authenticate a client, or are optional steps."""
 EXEC_OPERATIONS = (

@@ -55,6 +55,7 @@ READS: Final = frozenset("""
     examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.lookup images.origin images.resolve
     images.inspect_registry images.find_newer
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
+    people.ssh_accounts
     people.token.exchange routes.list routes.progress traffic.get traffic.logs traffic.outcomes usage.history usage.latest
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
     stacks.check_copy stacks.history stacks.locate_paths stacks.paths stacks.progress stacks.upload

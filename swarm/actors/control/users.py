@@ -14,6 +14,7 @@ from attrs import astuple, evolve
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.credential_usage import CredentialUsageRecorder
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, OperatorApiActor, ReplyBuilder
+from swarm.actors.control.ssh_accounts import check_ssh_accounts
 from swarm.actors.control.user_permissions import format_role
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
 from swarm.ca.certificates import SERIAL_RANDOM_BYTES, CertificateError, parse_peer
@@ -32,6 +33,7 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster
 from swarm.model.rules import validate
+from swarm.model.ssh_keys import compute_fingerprint
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.list_flags import describe_removed_items
@@ -39,6 +41,7 @@ from swarm.model.text.quote import quote_input
 from swarm.model.users import AccessToken, CredentialUse, Quota, User, UserRole, find_user_name_problem, is_in_stack
 from swarm.plan.access import detached_tasks
 from swarm.plan.access.credential_usage import apply_use, apply_uses, select_uses_to_store
+from swarm.plan.access.ssh_keys import add_ssh_keys, describe_key_changes
 from swarm.plan.access.tokens import authenticate_access_token, create_access_token, revoke_access_tokens
 from swarm.plan.nodes.manager_addresses import list_manager_addresses
 from swarm.plan.ownership import resolve_user
@@ -51,6 +54,7 @@ from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.users import (
+    CheckSshAccounts,
     CreateAccessToken,
     CreatedAccessToken,
     CredentialView,
@@ -63,6 +67,8 @@ from swarm.wire.messages.users import (
     RemoveUsers,
     RenewLogin,
     RevokeAccessTokens,
+    SshAccountView,
+    SshKeyView,
     UserCertificate,
     UserView,
     WhoAmI,
@@ -120,6 +126,7 @@ class UsersApi(OperatorApiActor):
             group = _build_user_transaction(cluster, user)
             group += detached_tasks.stop_tasks_of_changed_user(view, user, is_revoked=request.revokes)
             warnings = tuple(describe_stack_overlaps(view, user, request.stacks or ()))
+            warnings += tuple(describe_key_changes(cluster.people, user))
             if not request.is_new:
                 warnings += tuple(describe_lost_settings(require_user(cluster.people, user.name), user))
             address = self._manager.get_advertise_address()
@@ -136,6 +143,10 @@ class UsersApi(OperatorApiActor):
             return tuple([describe_user(view, user, now) for user in sorted(users, key=lambda user: user.name)])
 
         self.answer_in_job(turn, describe_users)
+
+    @handles(CheckSshAccounts)
+    def check_accounts(self, request: CheckSshAccounts, turn: Turn[tuple[SshAccountView, ...]]) -> None:
+        self.answer_in_job(turn, check_ssh_accounts, self._manager)
 
     @handles(RemoveUsers)
     def remove(self, request: RemoveUsers, turn: Turn[tuple[UserView, ...]]) -> None:
@@ -225,7 +236,8 @@ class UsersApi(OperatorApiActor):
                 self._clock.now(),
                 self._manager.entropy.bytes(SECRET_RANDOM_BYTES),
             )
-            created = CreatedAccessToken(text, _build_token_view(user.access_tokens[-1]), list_manager_addresses(view))
+            token = _build_token_view(user.access_tokens[-1])
+            created = CreatedAccessToken(text, token, list_manager_addresses(view), bool(user.ssh_keys))
             return _build_user_transaction(cluster, user), lambda after: created
 
         cutoff = _find_cutoff(self._local_view(), turn.caller.node_id)
@@ -315,6 +327,9 @@ def apply_user_request(users: Sequence[User], request: WriteUser, now: Instant, 
         has_power=user.has_power if request.has_power is None else request.has_power,
     )
     user = _apply_quota(user, request.quota)
+    if request.removes_ssh_keys or request.revokes:  # A stolen laptop has the key as well as the login.
+        user = evolve(user, ssh_keys=())
+    user = add_ssh_keys(users, user, request.ssh_keys)
     if len(user.stacks) > STACKS_PER_USER_MAX:
         raise SwarmError(ErrorCode.INVALID, f"a user can have at most {STACKS_PER_USER_MAX} stacks")
     for stack in request.stacks or ():
@@ -439,6 +454,7 @@ def build_user_view(user: User, now: Instant) -> UserView:
             *map(_build_token_view, user.access_tokens),
             *[CredentialView("login", login.id, login.expires_at, login.last_used_at) for login in user.logins],
         ),
+        ssh_keys=tuple([SshKeyView(compute_fingerprint(key), key.comment) for key in user.ssh_keys]),
     )
 
 

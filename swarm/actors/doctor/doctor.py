@@ -21,6 +21,7 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.control.conditions import ConditionTracker
 from swarm.actors.control.requests import OperatorApiActor, closing_sink
 from swarm.actors.control.slices import run_in_slices
+from swarm.actors.control.ssh_accounts import check_ssh_accounts
 from swarm.actors.doctor.examiner import map_concurrently
 from swarm.actors.doctor.node_requests import REPLY_TIMEOUT_S, examine_node
 from swarm.actors.doctor.service_probes import run_service_probes
@@ -39,6 +40,7 @@ from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.access.ssh_keys import list_accepted_keys
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, LOG_COMMAND
 from swarm.plan.doctor.address_findings import explain_missing_addresses
 from swarm.plan.doctor.causes import link_findings
@@ -60,6 +62,7 @@ from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX, count_all_pairs, select
 from swarm.plan.doctor.prune_findings import check_prunable_volumes
 from swarm.plan.doctor.restic_findings import check_restic
 from swarm.plan.doctor.route_findings import check_routes
+from swarm.plan.doctor.ssh_findings import check_ssh_access
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.plan.networks.directory import get_node_address
 from swarm.plan.nodes.leases import find_lease_holders
@@ -135,6 +138,9 @@ class Doctor(OperatorApiActor):
             if isinstance(it.answer, TimedNodeFacts):
                 findings += check_prunable_volumes(view, it.node.id, it.answer.facts.prunable_volumes)
         findings += check_restic(view, examined)
+        if list_accepted_keys(require_cluster(view).people):
+            accounts = await check_ssh_accounts(self._manager)
+            findings += check_ssh_access({it.node: it.problem for it in accounts if it.has_answered})
         findings = [*explain_missing_addresses(findings, examined), *check_network_mtus(view, examined)]
         findings = link_findings(view, findings, examined, self._clock.now())
         write_s = 0.0

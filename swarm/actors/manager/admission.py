@@ -136,4 +136,4 @@ class PeerAdmission(Actor):
 
 def _extract_permissions(user: User) -> User:
     """Return the user without the fields that do not affect all of the user's open connections."""
-    return evolve(user, token="", token_until=Instant(0.0), access_tokens=(), logins=())
+    return evolve(user, token="", token_until=Instant(0.0), access_tokens=(), logins=(), ssh_keys=())

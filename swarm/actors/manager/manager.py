@@ -35,6 +35,7 @@ from swarm.actors.manager.listener import GetBoundAddress, ListenerActor
 from swarm.actors.manager.lock import DiskLock
 from swarm.actors.manager.recovery import recover_member
 from swarm.actors.manager.relay import NodeRelay
+from swarm.actors.manager.ssh_account import SshAccountKeeper
 from swarm.actors.own_address import get_advertised_host, has_advertised_address
 from swarm.actors.raft.member import RaftMember
 from swarm.actors.raft.membership import RAFT_ID_MAX, MembershipActor
@@ -69,6 +70,7 @@ from swarm.wire.addresses import join_address
 from swarm.wire.audit_rules import AuditOperation
 from swarm.wire.codec import prepare_codecs
 from swarm.wire.messages.raft import JoinRaft, JoinRaftResult, RaftPeer
+from swarm.wire.messages.users import SSH_ACCOUNT_ACTOR_NAME
 from swarm.wire.routing.forwarding import NoLeader
 from swarm.wire.routing.link import Link
 from swarm.wire.signer import make_external_ca_post
@@ -108,6 +110,7 @@ REMOTE_ACTOR_NAMES = (
     "people",
     "audit",
     "log_relay",
+    SSH_ACCOUNT_ACTOR_NAME,
 )
 
 
@@ -391,9 +394,11 @@ async def _start_actors(
     node.router.people = PermissionGate(manager.view, node.clock.now, credential_usage.record_use)
     node.router.audit.explain_full_log = lambda record: describe_full_audit_log(manager.view(), record)
     relay = await scope.start("log_relay", lambda: NodeRelay(node))
+    account = node.ports.make_ssh_account(node.state)
+    ssh = await scope.start(SSH_ACCOUNT_ACTOR_NAME, lambda: SshAccountKeeper(manager, account))
     for name, ref in zip(
         REMOTE_ACTOR_NAMES,
-        (raft, store, membership, authority, control, files, stacks, roots, tokens, users, audit, relay),
+        (raft, store, membership, authority, control, files, stacks, roots, tokens, users, audit, relay, ssh),
         strict=True,
     ):
         node.router.register(name, ref)

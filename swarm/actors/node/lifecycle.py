@@ -25,7 +25,7 @@ from swarm.actors.node.host_resources import HostResources, open_host_resources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor, apply_node_credentials
 from swarm.actors.node.rehearsal_ports import confine_ports
-from swarm.actors.node.role_states import RoleStateMachine
+from swarm.actors.node.role_states import RoleStateMachine, remove_ssh_keys
 from swarm.ca.identity import PeerRole
 from swarm.classes import frozen
 from swarm.executors.capabilities import KeepsHostRules
@@ -154,6 +154,7 @@ async def _run_node_once(
                 state.erase()
             raise
     if end is ExitReason.LEFT:
+        remove_ssh_keys(node)
         state.erase()
     return end
 

@@ -16,6 +16,7 @@ from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.firewalls.facts import Denial, InboundPort
 from swarm.ports.backups.restic import Restic, ResticError, ResticErrorKind
 from swarm.ports.network.internet import Internet, InternetError, InternetRequest
+from swarm.ports.ssh_account import SshAccount, SshAccountError
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.state_dir import StateDir
 
@@ -80,6 +81,9 @@ class RehearsalPorts:
     def make_name_server(self, file: NodeFile, state: StateDir, engine_socket: str, *, forwards: bool = True) -> object:
         return self._ports.make_name_server(file, state, engine_socket, forwards=False)
 
+    def make_ssh_account(self, state: StateDir) -> SshAccount:
+        return _ClosedSshAccount()
+
     def make_internet(self) -> Internet:
         return _ClosedInternet()
 
@@ -102,6 +106,17 @@ class _ReadOnlyRestic:
 
     async def _refuse(self, *arguments: object, **options: object) -> NoReturn:
         raise ResticError(ResticErrorKind.OTHER, REFUSAL_TEXT)
+
+
+class _ClosedSshAccount:
+    async def install_keys(self, keys: object, host: str, port: int) -> NoReturn:
+        raise SshAccountError(REFUSAL_TEXT)
+
+    def remove_keys(self) -> None:
+        """Do nothing, because no key was installed."""
+
+    async def check_server(self) -> None:
+        """Return None."""
 
 
 class _ClosedInternet:

@@ -29,6 +29,7 @@ from swarm.actors.node.node import NodeActor
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import RaftId
 from swarm.ports.network.net import DialError
+from swarm.ports.ssh_account import SshAccountError
 from swarm.ports.storage.files import StateDirError
 from swarm.runtime.scope import Scope
 
@@ -100,6 +101,7 @@ class RoleStateMachine:
             state = compute_role_state(self._facts, is_expelled=self._is_expelled, has_log=self._has_log)
             if state is not RoleState.MANAGER:
                 self._front.manager = None
+                remove_ssh_keys(self._node)
             await states[state]()
 
     def _has_log(self) -> bool:
@@ -227,6 +229,14 @@ class RoleStateMachine:
                 log.error("%s", error.text)
                 with trio.move_on_after(WRITE_RETRY_DELAY_S):
                     await self._wait_for_exit()
+
+
+def remove_ssh_keys(node: NodeContext) -> None:
+    """Remove the users' SSH keys from a node that is not a manager, because it would not learn of their revocation."""
+    try:
+        node.ports.make_ssh_account(node.state).remove_keys()
+    except SshAccountError as error:
+        log.error("%s", error)
 
 
 def unwrap_first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:

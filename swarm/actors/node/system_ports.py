@@ -51,6 +51,7 @@ from swarm.ports.network.tcp_listener import listen_tcp
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.published_ports.machine_plane import HostDataPlane
 from swarm.ports.service_manager import extend_timeout, get_watchdog
+from swarm.ports.ssh_account import SshAccount, SystemSshAccount
 from swarm.ports.storage.disk import change_owner, make_directory, set_mode
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.paths import CONTAINERS_SOCKET, RESTIC_CACHE
@@ -269,6 +270,9 @@ class SystemPorts:
         from swarm.ports.backups.system_restic import SystemRestic  # only nodes with backups need it
 
         return SystemRestic(state.path(RESTIC_CACHE))
+
+    def make_ssh_account(self, state: StateDir) -> SshAccount:
+        return SystemSshAccount(state.root)
 
     def make_tunnel_devices(self) -> TunnelDevices | None:
         """Return the WireGuard devices."""

@@ -24,7 +24,7 @@ from swarm.ports.storage import ssh_records, user_logins
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME, LOCAL_CONTEXT, get_current_context
 from swarm.ports.storage.user_logins import UserLogin
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.addresses import LOOPBACK_HOST, join_address, split_address
+from swarm.wire.addresses import get_local_address
 from swarm.wire.messages.users import WhoAmI
 
 LOGIN_ATTEMPTS_MAX = 3
@@ -97,7 +97,7 @@ async def log_in_as_admin(manager: Server, destinations: Mapping[NodeId, Destina
     status = await ask_swarm(manager, _STEP_TITLE, "status")
     cluster_id = status["cluster_id"]
     check_context_name(name, cluster_id)
-    ssh_address = SshRoute(manager.destination, _choose_local_address(status["listen_address"]))
+    ssh_address = SshRoute(manager.destination, get_local_address(status["listen_address"]))
     is_admin = await _list_users(manager)
     logins = _load_logins()
     # A login with fewer permissions is replaced only if `--name` says so.
@@ -155,12 +155,6 @@ def _load_logins() -> dict[str, UserLogin]:
         with suppress(SwarmError):
             logins[name] = user_logins.load_login(name)
     return logins
-
-
-def _choose_local_address(listen_address: str) -> str:
-    """Return the address at which a manager is reached from its own server."""
-    host, port = split_address(listen_address)
-    return join_address({"0.0.0.0": LOOPBACK_HOST, "::": "::1"}.get(host, host), port)
 
 
 def _choose_context_name(destination: Destination) -> str:

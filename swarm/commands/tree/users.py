@@ -48,6 +48,14 @@ QuotaText = Annotated[
         help="Resource quota for a deployer's stacks, such as cpu=4,memory=8G,tasks=50, or none",
     ),
 ]
+SshKeys = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--ssh-key",
+        metavar="FILE",
+        help="Public SSH key, or its file, that may reach the managers' port without a shell (repeatable)",
+    ),
+]
 Expires = Annotated[str, typer.Option("--expires", help="How long the printed login command is valid")]
 
 
@@ -61,11 +69,12 @@ def add(
     power: AllowPrivileges = None,
     expires: Expires = "24h",
     quota: QuotaText = None,
+    ssh_key: SshKeys = None,
 ) -> None:
     """Add a user and print the login command to run on their machine."""
     from swarm.commands.users import users
 
-    users.add(context, name, role, stack, power, expires, quota)
+    users.add(context, name, role, stack, power, expires, quota, ssh_key)
 
 
 @user.command("update")
@@ -77,11 +86,15 @@ def update(
     stack: Stacks = None,
     power: AllowPrivileges = None,
     quota: QuotaText = None,
+    ssh_key: SshKeys = None,
 ) -> None:
-    """Update a user's permissions. Changes take effect immediately."""
+    """Update a user's permissions or SSH keys. Changes take effect immediately.
+
+    --stack and --ssh-key replace the whole list, and an empty value clears it.
+    """
     from swarm.commands.users import users
 
-    users.update(context, name, role, stack, power, quota)
+    users.update(context, name, role, stack, power, quota, ssh_key)
 
 
 @user.command("invite")
@@ -90,14 +103,15 @@ def invite(
     context: Context,
     name: Name,
     revoke: Annotated[
-        bool, typer.Option("--revoke", help="Revoke the user's logins and access tokens, for example after a theft")
+        bool, typer.Option("--revoke", help="Revoke the user's logins, access tokens and SSH keys, as after a theft")
     ] = False,
     expires: Expires = "24h",
+    ssh_key: SshKeys = None,
 ) -> None:
-    """Print a command that logs a user in on another machine."""
+    """Print a command that logs a user in on another machine. --ssh-key adds that machine's key."""
     from swarm.commands.users import users
 
-    users.invite(context, name, revoke, expires)
+    users.invite(context, name, revoke, expires, ssh_key)
 
 
 @user.command("token")
@@ -136,7 +150,7 @@ def revoke_tokens(
 @user.command("ls")
 @pass_list_context
 def ls(context: Context) -> None:
-    """List users, and their access tokens and logins."""
+    """List users, and their access tokens, logins and SSH keys."""
     from swarm.commands.users import users
 
     users.list_users(context, now())
@@ -145,7 +159,7 @@ def ls(context: Context) -> None:
 @user.command("rm")
 @pass_context
 def rm(context: Context, names: Names) -> None:
-    """Remove users. Their logins and tokens are revoked immediately."""
+    """Remove users. Their logins, tokens and SSH keys are revoked immediately."""
     from swarm.commands.users import users
 
     users.remove(context, names)
@@ -156,7 +170,7 @@ def login(
     address: Annotated[
         str,
         typer.Argument(
-            metavar="HOST:PORT", help="Address of any manager, or ssh://[USER@]HOST[:PORT] to go through SSH"
+            metavar="HOST:PORT", help="Address of any manager, or ssh://[USER@]HOST[:PORT],... to go through SSH"
         ),
     ],
     token: Annotated[
@@ -172,9 +186,10 @@ def login(
 
     An admin gets the complete command from swarm user add.
 
-    Through SSH, the command connects to 127.0.0.1:4242. If the manager listens elsewhere, append its address, as in
-    ssh://HOST/10.0.0.1:4300. Each command makes one SSH connection. To share one, set ControlMaster, ControlPath and
-    ControlPersist in ~/.ssh/config. To give a context another server, log in again with its address and --name CONTEXT.
+    The SSH account swarm-login leads to its server's manager. Any other account connects to 127.0.0.1:4242, unless you
+    append an address, as in ssh://HOST/10.0.0.1:4300. Each command makes one SSH connection. To share one, set
+    ControlMaster, ControlPath and ControlPersist in ~/.ssh/config. To give a context another server, log in again with
+    its address and --name CONTEXT.
     """
     from swarm.commands.common.context import exit_with_usage_error, read_secret
     from swarm.commands.users import login as logins

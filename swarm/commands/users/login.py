@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from functools import partial
+from functools import partial, reduce
 
 import trio
 from attrs import evolve
@@ -30,14 +30,17 @@ REQUEST_TIMEOUT_S = 10.0
 def login(address: str, token: str, name: str | None) -> None:
     """Log in to a cluster and make it the current context. An existing context is replaced if it is for the same cluster."""
     host = address.rpartition(":")[0].strip("[]")
+    ssh_addresses: list[str] = []
     if address.startswith(SSH_SCHEME):
         with report_usage_errors():
-            route = parse_route(address)
-        address, host = str(route), route.destination.host
+            parsed = [parse_route(text.strip()) for text in address.split(",")]
+        ssh_addresses, host = [*map(str, parsed)], parsed[0].destination.host
     context_name = name or host.replace(":", "-") or address
     if problem := find_context_name_problem(context_name):
         exit_with_usage_error(problem)
     clock, entropy = SystemClock(), SystemEntropy()
+    if ssh_addresses:
+        address = _find_answering_address(ssh_addresses, token)
     previous = (
         _load_replaceable_login(context_name, address, token) if context_name in user_logins.list_contexts() else None
     )
@@ -47,7 +50,7 @@ def login(address: str, token: str, name: str | None) -> None:
 
     with exit_on_error():
         new_login = trio.run(request_login)
-        store_new_login(new_login)
+        store_new_login(evolve(new_login, ssh_routes=(*new_login.ssh_routes, *ssh_addresses)))
     if previous is not None:
         output.note(f"this replaces the login of {previous.user} in context {context_name}")
     output.print_lines(
@@ -57,6 +60,19 @@ def login(address: str, token: str, name: str | None) -> None:
         ]
     )
     note_override(context_name)
+
+
+def _find_answering_address(ssh_addresses: Sequence[str], token: str) -> str:
+    """Return the first SSH address at which a manager answers. The last one is returned untried."""
+    with exit_on_error():
+        parse_login_token(token)
+    for address in ssh_addresses[:-1]:
+        try:
+            trio.run(partial(fetch_cluster_id, address, clock=SystemClock(), entropy=SystemEntropy()))
+            return address
+        except SwarmError as error:
+            output.note(f"{error.text}; trying the next server")
+    return ssh_addresses[-1]
 
 
 def find_context_name_problem(name: str) -> str:
@@ -70,12 +86,12 @@ def find_context_name_problem(name: str) -> str:
 
 
 def store_new_login(new_login: user_logins.UserLogin) -> None:
-    """Save a login, and select its context. The routes come first, so that no context exists without them."""
-    routes = [parse_route(text) for text in new_login.ssh_routes]
+    """Save a login, and select its context. Its SSH addresses are saved first, so that no context lacks them."""
+    addresses = [parse_route(text) for text in reversed(new_login.ssh_routes)]
     ssh_records.update_record(
         new_login.name,
         new_login.cluster_id,
-        lambda record: prefer_route(record, routes[0]) if routes else evolve(record, routes=()),
+        lambda record: reduce(prefer_route, addresses, record) if addresses else evolve(record, routes=()),
     )
     user_logins.save_login(new_login)
     user_logins.select_context(new_login.name)

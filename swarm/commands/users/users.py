@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Sequence
 from functools import partial
+
+from attrs import evolve
 
 from swarm.commands.common import listing, output, parse
 from swarm.commands.common.context import (
@@ -16,6 +19,7 @@ from swarm.commands.common.context import (
     report_usage_errors,
 )
 from swarm.commands.common.listing import Listing
+from swarm.commands.users import ssh_access
 from swarm.commands.users.detached_tasks import report_stopped_tasks, warn_before_rotation
 from swarm.model.text.quantities import format_size
 from swarm.model.text.quote import quote_input
@@ -72,6 +76,7 @@ def add(
     has_privileges: bool | None,
     expires: str,
     quota: str | None = None,
+    ssh_keys: Sequence[str] | None = None,
 ) -> None:
     """Add a user, and print their login command."""
     access = parse_role(role)
@@ -81,7 +86,7 @@ def add(
     request = WriteUser(
         name, access, tuple(stacks or ()), bool(has_privileges), expires_s=expires_s, quota=_parse_quota_flag(quota)
     )
-    _show_invitation(context, _write_user(context, request), expires)
+    _show_invitation(context, _write_user(context, request, ssh_keys), expires)
 
 
 def update(
@@ -91,10 +96,11 @@ def update(
     stacks: Sequence[str] | None,
     has_privileges: bool | None,
     quota: str | None = None,
+    ssh_keys: Sequence[str] | None = None,
 ) -> None:
-    """Update a user's permissions."""
-    if role is None and stacks is None and has_privileges is None and quota is None:
-        exit_with_usage_error("nothing to change: specify --role, --stack, --allow-power or --quota")
+    """Update a user's permissions or SSH keys."""
+    if role is None and stacks is None and has_privileges is None and quota is None and ssh_keys is None:
+        exit_with_usage_error("nothing to change: specify --role, --stack, --allow-power, --quota or --ssh-key")
     access = parse_role(role)
     # Only deployers have stacks, so changing to another role clears them.
     if access not in (None, UserRole.DEPLOYER) and stacks is None:
@@ -104,23 +110,25 @@ def update(
         name, access, chosen, has_privileges, is_new=False, invites=False, quota=_parse_quota_flag(quota)
     )
     with report_stopped_tasks(context, [name], is_revocation=False):
-        invitation = _write_user(context, request)
-    context.show(
-        invitation.person, [name], lambda: output.print_lines([f"{name} may {describe_permissions(invitation.person)}"])
-    )
+        user = _write_user(context, evolve(request, removes_ssh_keys=ssh_keys is not None), ssh_keys).person
+    context.show(user, [name], lambda: output.print_lines([f"{name} may {describe_permissions(user)}"]))
+    if ssh_keys and user.ssh_keys and (addresses := ssh_access.find_account_addresses(context)):
+        output.note(f"{name} can use these SSH addresses in SWARM_ADDRESS, or with `swarm login`: {addresses}")
 
 
-def _write_user(context: Context, request: WriteUser) -> Invitation:
-    invitation = context.ask(request)
+def _write_user(context: Context, request: WriteUser, ssh_keys: Sequence[str] | None) -> Invitation:
+    invitation = context.ask(evolve(request, ssh_keys=ssh_access.read_ssh_keys(ssh_keys or ())))
     output.warn(invitation.warnings)
+    if invitation.person.ssh_keys and (ssh_keys or request.invites):
+        ssh_access.wait_for_keys(context)
     return invitation
 
 
-def invite(context: Context, name: str, revoke: bool, expires: str) -> None:
+def invite(context: Context, name: str, revoke: bool, expires: str, ssh_keys: Sequence[str] | None = None) -> None:
     """Print a login command for another of the user's hosts."""
     request = WriteUser(name, is_new=False, expires_s=parse_duration_flag("--expires", expires), revokes=revoke)
     with report_stopped_tasks(context, [name] if revoke else []):
-        _show_invitation(context, context.ask(request), expires)
+        _show_invitation(context, _write_user(context, request, ssh_keys), expires)
     if revoke:
         output.note(f"all earlier logins and access tokens of {name} are revoked")
 
@@ -132,10 +140,11 @@ def create_token(context: Context, name: str, expires: str, description: str) ->
     if not context.quiet:
         token = created.credential
         output.note(f"token {token.id} expires on {output.format_time(token.expires_at)}, and will not be shown again")
-        routes, managers = ",".join(load_ssh_routes(context.socket)), ",".join(created.managers)
-        output.note(f"to use it, set SWARM_TOKEN to the token and SWARM_ADDRESS to {routes or managers}")
-        if routes:
-            _note_ssh_access(name, managers)
+        own_addresses, managers = ",".join(load_ssh_routes(context.socket)), ",".join(created.managers)
+        addresses = ssh_access.find_account_addresses(context) if created.has_ssh_keys else own_addresses
+        output.note(f"to use it, set SWARM_TOKEN to the token and SWARM_ADDRESS to {addresses or managers}")
+        if own_addresses and not created.has_ssh_keys:
+            _note_missing_key(name, f"swarm user update {name} --ssh-key FILE", managers)
         output.note(f"to revoke it, run `swarm user revoke {name} {token.id}`")
         warn_before_rotation(context, name)
 
@@ -169,20 +178,24 @@ def list_users(context: Context, now: float) -> None:
 
 
 def print_credentials(users: Sequence[UserView], now: float) -> None:
-    """Print a blank line and a table of the users' access tokens and logins, unless they have none."""
+    """Print a blank line and a table of the users' access tokens, logins and SSH keys, unless they have none."""
 
     def build_row(user: UserView, credential: CredentialView) -> tuple[str, ...]:
         last_used = f"{output.format_age(now, credential.last_used_at)} ago" if credential.last_used_at else "never"
         expires = output.format_time(credential.expires_at) + (" (expired)" if credential.expires_at <= now else "")
         return user.name, f"{credential.kind}/{credential.id}", last_used, expires, credential.description
 
-    if rows := [build_row(user, credential) for user in users for credential in user.credentials]:
+    rows: list[tuple[str, ...]] = []
+    for user in users:
+        rows += [build_row(user, credential) for credential in user.credentials]
+        rows += [(user.name, f"ssh-key/{key.fingerprint}", "-", "never", key.comment) for key in user.ssh_keys]
+    if rows:
         output.print_lines([""])
         output.print_table(("USER", "CREDENTIAL", "LAST USED", "EXPIRES", "DESCRIPTION"), rows, no_truncate=True)
 
 
 def remove(context: Context, names: Sequence[str]) -> None:
-    """Remove users. Their logins and access tokens are revoked immediately."""
+    """Remove users. Their logins, access tokens and SSH keys are revoked immediately."""
     with report_stopped_tasks(context, names):
         removed_names = [user.name for user in context.ask(RemoveUsers(tuple(names)))]
     context.show(removed_names, removed_names)
@@ -214,19 +227,24 @@ def describe_quota(user: UserView) -> str:
 
 
 def _show_invitation(context: Context, invitation: Invitation, expires: str) -> None:
-    name, routes = invitation.person.name, load_ssh_routes(context.socket)
+    name, has_keys = invitation.person.name, bool(invitation.person.ssh_keys)
+    own_addresses = load_ssh_routes(context.socket)
+    address = own_addresses[0] if own_addresses else invitation.address
+    if has_keys and (account_addresses := ssh_access.find_account_addresses(context)):
+        address = account_addresses
+        invitation = evolve(invitation, address=address)
     lines = [
         f"{name} may {describe_permissions(invitation.person)}. To log in, {name} runs this:",
         "",
-        f"    SWARM_TOKEN={invitation.token} swarm login {routes[0] if routes else invitation.address}",
+        f"    SWARM_TOKEN={invitation.token} swarm login {shlex.quote(address)}",
     ]
     context.show(invitation, [invitation.token], lambda: output.print_lines(lines))
     output.note(f"the login command works only once, expires in {expires}, and will not be shown again")
-    if routes and not (context.quiet or context.json):
-        _note_ssh_access(name, invitation.address)
+    if own_addresses and not (has_keys or context.quiet or context.json):
+        _note_missing_key(name, f"swarm user invite {name} --ssh-key FILE", invitation.address)
 
 
-def _note_ssh_access(name: str, direct_address: str) -> None:
-    """Explain the inviter's own SSH routes, which are shown because the managers' port may be closed."""
-    output.note(f"this goes through SSH, as your login does: {name} can use any SSH account, and needs no sudo")
+def _note_missing_key(name: str, command: str, direct_address: str) -> None:
+    """Explain the inviter's own SSH addresses, which are shown because the managers' port may be closed."""
+    output.note(f"this goes through your own SSH account; to give {name} one without a shell, run `{command}`")
     output.note(f"from a machine that can reach the managers directly, use {direct_address} instead")

@@ -34,6 +34,7 @@ from swarm.testing.doubles.data_plane import MemoryDataPlane
 from swarm.testing.doubles.memory_log import MemoryLogStore
 from swarm.testing.doubles.proxy import MemoryProxy
 from swarm.testing.doubles.restic import ResticHost
+from swarm.testing.doubles.ssh_account import MemorySshAccount
 from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.doubles.tunnels import MemoryTunnels
 from swarm.testing.executor import SimulatedExecutor, SimulatedMachine
@@ -146,6 +147,7 @@ class SimMachine:
     post_webhook: Callable[[str, WebhookRequest], Awaitable[WebhookResponse]] | None = field(default=None, kw_only=True)
     """The receiver of the host's requests to webhooks."""
     proxy: MemoryProxy = field(factory=MemoryProxy, kw_only=True)
+    ssh_account: MemorySshAccount = field(factory=MemorySshAccount, kw_only=True)
     restic: ResticHost = field(factory=ResticHost, kw_only=True)
     internet: Internet | None = field(default=None, kw_only=True)
     """The DNS records and servers outside the cluster, as this host sees them."""

@@ -46,6 +46,7 @@ from swarm.ports.wireguard import TunnelDevices
 from swarm.testing.doubles.internet import SimInternet
 from swarm.testing.doubles.proxy import MemoryProxy
 from swarm.testing.doubles.restic import MemoryRestic
+from swarm.testing.doubles.ssh_account import MemorySshAccount
 from swarm.testing.sim.deterministic import CURRENT_PROCESS, continue_process, stop_process
 from swarm.testing.sim.dialling import SimNet
 from swarm.testing.sim.disk import SimFiles, SimLog, SimLogFiles, SimTaskFiles, SimTaskStore
@@ -240,6 +241,9 @@ class SimPorts:
 
     async def get_full_hostname(self) -> str:
         return self.machine.name
+
+    def make_ssh_account(self, state: StateDir) -> MemorySshAccount:
+        return self.machine.ssh_account
 
     def make_host_network(self) -> None:
         """Return None, because simulated hosts have no devices."""

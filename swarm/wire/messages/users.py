@@ -8,7 +8,7 @@ from swarm.classes import frozen
 from swarm.model.audit import LOGIN_ACTION, Retention
 from swarm.model.features import Feature, since, ungated
 from swarm.model.ids import Instant
-from swarm.model.users import CredentialUse, Quota, QuotaUsage, UserRole
+from swarm.model.users import CredentialUse, Quota, QuotaUsage, SshAccountProblem, UserRole
 from swarm.model.visibility import Shown
 from swarm.runtime.message import Request
 from swarm.wire.audit_rules import (
@@ -21,6 +21,8 @@ from swarm.wire.audit_rules import (
 )
 from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import ANYONE, MANAGERS, OPERATORS, USERS, At, wire_message
+
+SSH_ACCOUNT_ACTOR_NAME = "ssh_account"
 
 
 @frozen
@@ -36,6 +38,24 @@ class CredentialView:
     description: Shown[str] = ""
     created_at: Shown[Instant] = Instant(0.0)
     created_by: Shown[str] = ""
+
+
+@frozen
+class SshKeyView:
+    """An SSH key of a user."""
+
+    fingerprint: Shown[str]
+    comment: Shown[str] = ""
+
+
+@frozen
+class SshAccountView:
+    """The state of one manager's SSH account without a shell."""
+
+    node: str
+    """The manager's name."""
+    problem: SshAccountProblem | None = None
+    has_answered: bool = True
 
 
 @frozen
@@ -56,6 +76,7 @@ class UserView:
     needs_invitation: Shown[bool] = False
     """Whether the user needs a new invitation because a restore or a root rotation invalidated the user's logins."""
     credentials: Shown[tuple[CredentialView, ...]] = ()
+    ssh_keys: Shown[tuple[SshKeyView, ...]] = field(default=(), metadata=ungated("they are only displayed"))
 
 
 @frozen
@@ -76,6 +97,7 @@ class CreatedAccessToken:
     credential: Shown[CredentialView]
     managers: Shown[tuple[str, ...]] = ()
     """Addresses (host:port) of the managers."""
+    has_ssh_keys: Shown[bool] = field(default=False, metadata=ungated("it only selects the advice that is printed"))
 
 
 @frozen
@@ -98,6 +120,8 @@ def _describe_user_change(request: WriteUser) -> AuditOperation:
         request.has_power and "host privileges granted",
         request.has_power is False and not request.is_new and "host privileges withdrawn",
         request.quota is not None and "quota changed",
+        request.removes_ssh_keys and "SSH keys removed",
+        request.ssh_keys and "SSH keys added",
         request.revokes and "logins revoked",
         request.invites and "invited",
     ]
@@ -127,9 +151,26 @@ class WriteUser(Request[Invitation]):
     """Whether to create a login token, with which the user can log in from one more machine."""
     expires_s: float = 86400.0
     revokes: bool = False
-    """Whether to revoke the user's existing logins and access tokens."""
+    """Whether to revoke the user's existing logins and access tokens, and to remove the user's SSH keys."""
     quota: Quota | None = field(default=None, metadata=since(Feature.ACCESS_CONTROL))
     """The user's new quota, which replaces the current quota entirely. To remove the quota, pass one without any limits."""
+    ssh_keys: tuple[str, ...] = field(default=(), metadata=since(Feature.SSH_KEYS))
+    """The public keys to add, each as `TYPE BASE64 [COMMENT]`."""
+    removes_ssh_keys: bool = field(default=False, metadata=since(Feature.SSH_KEYS))
+    """Whether to remove the user's existing SSH keys first."""
+
+
+@wire_message("people.ssh_accounts", to="people", at=At.LEADER, roles=OPERATORS)
+@audited(AuditScope.DENIALS)
+@frozen
+class CheckSshAccounts(Request[tuple[SshAccountView, ...]]):
+    """Wait until the managers have installed the users' SSH keys, and get the result of each manager."""
+
+
+@wire_message("ssh_account.check", to=SSH_ACCOUNT_ACTOR_NAME, at=At.MANAGER, roles=MANAGERS)
+@frozen
+class CheckSshAccount(Request[SshAccountProblem | None]):
+    """Install the users' SSH keys on the receiving manager, and get the reason why they do not work there, if any."""
 
 
 @wire_message("people.list", to="people", at=At.LEADER, roles=OPERATORS)

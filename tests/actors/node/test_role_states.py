@@ -12,6 +12,7 @@ from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.role_states import LEFTOVER_LOG_NOTE, RoleState, RoleStateMachine, compute_role_state
 from swarm.ca.identity import PeerRole
 from swarm.ports.storage.node_file import NodeFile
+from swarm.testing.doubles.ssh_account import MemorySshAccount
 
 W, M = PeerRole.WORKER, PeerRole.MANAGER
 
@@ -61,11 +62,13 @@ async def test_leftover_raft_log_is_erased_once_managers_confirm_the_worker_role
     node = SimpleNamespace(
         state=disk, file=NodeFile(cast("Any", "n"), cast("Any", "c")), save_best_effort=lambda file: None
     )
+    account = MemorySshAccount(("a key from its time as a manager",))
+    node.ports = SimpleNamespace(make_ssh_account=lambda state: account)
     front = SimpleNamespace(manager=None, kept_log="")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(RoleStateMachine(cast("Any", None), cast("Any", node), facts, cast("Any", front)).run)
         await trio.sleep(1)
-        assert disk.has_log and front.kept_log == LEFTOVER_LOG_NOTE
+        assert disk.has_log and front.kept_log == LEFTOVER_LOG_NOTE and not account.keys
         facts.set(is_worker=is_worker)
         await trio.sleep(1)
         assert (disk.has_log, front.kept_log) == ((False, "") if is_worker else (True, LEFTOVER_LOG_NOTE))

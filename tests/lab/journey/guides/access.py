@@ -16,11 +16,15 @@ class Story(Guide):
     _root = ""
 
     def provide_keys(self) -> None:
-        key = self.run("cat ~/.ssh/id_ed25519.pub")
-        self.reader.placeholders.update({"ANNAS-PUBLIC-KEY": key, "RUNNERS-PUBLIC-KEY": key})
+        self.run("for name in anna anna-new runner; do ssh-keygen -q -t ed25519 -N '' -f ~/$name; done")
+        self._offer_keys("anna", "runner")
 
-    def check_account_has_no_rights(self) -> None:
-        self.run("ssh anna@203.0.113.1 'swarm --version && ! swarm svc ls'")
+    def _offer_keys(self, *names: str) -> None:
+        lines = " ".join(f"'IdentityFile ~/{name}'" for name in names)
+        self.run(f"printf '%s\\n' 'Match user swarm-login' 'IdentitiesOnly yes' {lines} >~/.ssh/config")
+
+    def check_account_has_no_shell(self) -> None:
+        self._check_refused("ssh swarm-login@203.0.113.3 id", "no shell")
 
     def become_anna(self) -> None:
         self.run(f"export {AS_ANNA}")
@@ -36,7 +40,7 @@ class Story(Guide):
 
     def store_token(self) -> None:
         token = self._find_in_output(r"SWARM-1-ACCESS-\S+")
-        self._as_pipeline = f"SWARM_TOKEN={token} SWARM_ADDRESS=ssh://ci@203.0.113.1"
+        self._as_pipeline = f"SWARM_TOKEN={token} SWARM_ADDRESS=ssh://swarm-login@203.0.113.1"
         self.reader.placeholders["TOKEN-ID"] = self._find_in_output(r"token (\w+) expires")
 
     def check_token_revoked(self) -> None:
@@ -46,7 +50,14 @@ class Story(Guide):
         self._check_refused(f"{AS_ANNA} swarm audit", "admin")
 
     def check_login_revoked(self) -> None:
+        self._offer_keys("anna")
+        self._check_refused("ssh swarm-login@203.0.113.1 id", "Permission denied")
+        self._offer_keys("anna-new")
+        self._check_refused("ssh swarm-login@203.0.113.1 id", "key works")
         self._check_refused(f"{AS_ANNA} swarm svc ls", "login")
+
+    def check_key_removed(self) -> None:
+        self.expect("ssh swarm-login@203.0.113.1 id 2>&1; true", "Permission denied")
 
     def store_unlock_key(self) -> None:
         self._unlock_key = self._find_in_output(r"SWMKEY-1-\S+")

@@ -16,10 +16,13 @@ from attrs import evolve
 from swarm.actors.context import NodeNet
 from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key, parse_peer
 from swarm.ca.credentials import Credentials
+from swarm.model import features
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Revision
 from swarm.model.specs import Isolation, Mount
+from swarm.model.states import Role
 from swarm.model.users import USER_PREFIX, Quota, User, UserRole
+from swarm.plan.access.ssh_keys import list_accepted_keys
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.network.net import DialError, Transport
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -40,10 +43,11 @@ from swarm.wire.messages.users import (
 )
 from swarm.wire.routing.links import open_links
 from tests.sim.intruder import DenyAllHandler
-from tests.sim.storm.features.base import Action, Feature, get_target_actor
+from tests.sim.storm.features.base import Action, Draw, Feature, get_target_actor
 from tests.sim.storm.features.containers import is_container
 from tests.sim.storm.features.stacks import STACKS
 from tests.sim.storm.files import NAMES
+from tests.ssh_keys import make_ssh_key
 
 USER = "anna"
 STACK = STACKS[0]
@@ -80,6 +84,7 @@ class Users(Feature):
     def before_boot(self) -> None:
         self._credentials: Credentials | None = None
         self._user_changes = 0
+        self._key_draw = Draw(f"ssh keys {self.world.seed}")
         self.world.checkers.on_event.append(self._check_author)
 
     async def after_boot(self) -> None:
@@ -98,7 +103,11 @@ class Users(Feature):
         """Add or invite the user, perhaps revoking older logins, and log in with the token."""
         request = WriteUser(USER, UserRole.DEPLOYER, OWNED, self.draw.one_in(2), not self._exists())
         quota = Quota(tasks=self.draw.pick((None, 3, 20)))
-        invitation = await self.story.ask_as_admin(evolve(request, revokes=self.draw.one_in(2), quota=quota))
+        request = evolve(request, revokes=self.draw.one_in(2), quota=quota)
+        if self.store.versions.supports(features.Feature.SSH_KEYS):
+            key_line = make_ssh_key(self._key_draw.integer(0, 3))
+            request = evolve(request, ssh_keys=(key_line,), removes_ssh_keys=self._key_draw.one_in(3))
+        invitation = await self.story.ask_as_admin(request)
         key = generate_key(self.draw.bytes(KEY_RANDOM_BYTES))
         issued = await self.story.ask_as_admin(LogIn(invitation.token, create_csr(key)))
         self._credentials = Credentials(issued.pem, key, issued.root_pem)
@@ -143,6 +152,17 @@ class Users(Feature):
             raise
         if changes == self._user_changes:
             self.world.checkers.fail(f"{USER} got host privileges for {spec.name}: {runtime}")
+
+    async def check(self) -> None:
+        """Check that each running manager accepts exactly the user's SSH keys, and that no worker accepts any."""
+        user = self._find_user()
+        expected = list_accepted_keys([user] if user else [])
+        for name, node in self.world.nodes.items():
+            stored = self.store.node(node.node_id) if node.is_up and node.node_id else None
+            if stored is not None and node.machine.ssh_account.keys != (
+                expected if stored.role is Role.MANAGER else ()
+            ):
+                self.world.checkers.fail(f"{name} has the wrong SSH keys: {node.machine.ssh_account.keys}")
 
     async def _send(self, request: Request[Any]) -> Any:
         if not self.story.is_calm and self.draw.one_in(2):

@@ -1,0 +1,20 @@
+"""Reports the managers on which the users' SSH keys do not work. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from swarm.model.users import SshAccountProblem
+from swarm.plan.doctor.facts import Check, Finding
+
+
+def check_ssh_access(problems: Mapping[str, SshAccountProblem | None]) -> Iterator[Finding]:
+    """Yield a finding for each manager with a problem. `problems` has each manager that answered, by name.
+
+    A cluster may have a manager without SSH on purpose, so the findings are suggestions while another manager works.
+    """
+    has_access = None in problems.values()
+    for name, problem in problems.items():
+        if problem is not None:
+            text = f"users' SSH keys do not work on this manager: {problem.text}"
+            yield Finding(Check.ACCESS, text, problem.remedy, node=name, on=name, is_suggestion=has_access)
