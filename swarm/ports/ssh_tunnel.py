@@ -6,12 +6,14 @@ A command logs in to a server once. That `ssh` is a connection-sharing master, a
 sessions. If the user's configuration keeps a master of its own, that one is used instead, and is left running.
 
 The user is asked questions during at most one login of a command, and only if the main thread is waiting for it, so
-that Ctrl-C works and no prompt interrupts other output. Later logins reuse the passphrases.
+that Ctrl-C works and no prompt interrupts other output. Later logins reuse the passphrases. An SSH agent may ask in
+a window of its own instead. Only the verbose log of `ssh` shows that wait, during which no other server is tried.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -35,6 +37,8 @@ from swarm.ports.ssh_relay import REMOTE_COMMAND as REMOTE_COMMAND
 
 TIMEOUT_S = 20.0
 """Seconds for a login or for the start of a session, not counting the time that the user takes to answer."""
+APPROVAL_TIMEOUT_S = 120.0
+"""Seconds in which the user may approve a key. By default, sshd gives up on a login after this time."""
 NEXT_SERVER_DELAY_S = 3.0
 """Seconds after which the next server is tried as well. A login takes about ten round trips."""
 POLL_INTERVAL_S = 0.003
@@ -44,6 +48,7 @@ ERROR_LINES_MAX = 5
 _SSH_FAILURE_CODE = 255
 # `ConnectTimeout` is long, because it would include the time in which the user answers a jump host.
 _OPTIONS = ("-a", "-oLogLevel=INFO", "-oConnectTimeout=600", "-oServerAliveInterval=5", "-oServerAliveCountMax=5")
+_VERBOSE_LINE = re.compile(r"debug\d: |OpenSSH_|Authenticated (to|using) |Transferred: |Bytes per second: ")
 
 
 class SshFailed(DialError):
@@ -90,7 +95,7 @@ class _Answers:
         self.asker: Tunnel | None = None
         """The only tunnel whose questions are put to the user."""
         self.is_key_locked = False
-        """Whether a passphrase was needed and could not be obtained."""
+        """Whether a key needed a passphrase or an approval, and did not get it."""
         self._lock = threading.Lock()
         self._passphrases: dict[str, bytes] = {}
         self._answered: set[Question] = set()
@@ -117,6 +122,8 @@ class Tunnel:
         self.destination = destination
         self.has_asked = False
         """Whether `ssh` has prompted, as for a passphrase."""
+        self.is_awaiting_approval = False
+        """Whether the server has accepted a key, with which `ssh` has yet to sign."""
         self._processes = processes
         self._answers = answers
         self._lock = threading.Lock()
@@ -134,6 +141,8 @@ class Tunnel:
                     self._start_master()
                 except OSError as error:
                     raise SshFailed(self.destination, str(error)) from None
+                finally:
+                    self.is_awaiting_approval = False
                 self._has_logged_in = True
 
     def wait_for_login(self) -> bool:
@@ -172,16 +181,18 @@ class Tunnel:
             return
         is_persistent = settings.get("controlmaster") == "auto" and settings.get("controlpersist", "no") != "no"
         if "controlpath" in settings and is_persistent:
-            login = self._run((), "true")
+            login = self._run(("-v",), "true")
             if 0 <= login.process.returncode < _SSH_FAILURE_CODE:
                 return
         else:
             path = self._processes.make_path()
-            options = ("-N", "-oControlMaster=yes", "-oControlPersist=no", "-S", path)
+            options = ("-v", "-N", "-oControlMaster=yes", "-oControlPersist=no", "-S", path)
             login = self._run(options, is_ready=partial(os.path.exists, path))
             if login.is_ready:
                 self._master, self._control = login.process, ("-S", path)
                 return
+        if "agent refused operation" in login.errors:
+            self._answers.is_key_locked = True
         raise SshFailed(self.destination, _summarize(login.errors) or f"exit code {login.process.returncode}")
 
     def _run(
@@ -195,20 +206,31 @@ class Tunnel:
         command = [*build_ssh_command(self.destination, *options, *_OPTIONS), *filter(None, [remote_command])]
         with tempfile.TemporaryFile() as errors, closing(Mailbox(self._processes.make_path())) as mailbox:
             process = self._processes.start(command, mailbox.path, stream, stream, errors)
-            deadline = time.monotonic() + TIMEOUT_S
+            waiting_since = time.monotonic()
             try:
                 while not (is_done := is_ready()) and not self._processes.has_ended(process):
                     if question := mailbox.take_question():
                         self._answer(question, mailbox)
-                        deadline = time.monotonic() + TIMEOUT_S
-                    if time.monotonic() > deadline:
-                        problem = _summarize(f"{_read_text(errors)}\nno response within {TIMEOUT_S:g} s")
-                        raise SshFailed(self.destination, problem)
+                        waiting_since = time.monotonic()
+                    if "-v" in options and _is_signing(_read_text(errors)) != self.is_awaiting_approval:
+                        self.is_awaiting_approval, waiting_since = not self.is_awaiting_approval, time.monotonic()
+                    self._check_wait(time.monotonic() - waiting_since, errors)
                     time.sleep(POLL_INTERVAL_S)
             except BaseException:
                 self._processes.stop(process)
                 raise
             return _Outcome(process, is_done, _read_text(errors))
+
+    def _check_wait(self, waited_s: float, errors: IO[bytes]) -> None:
+        """Raise `SshFailed` if the server, or the user who has to approve a key, has taken too long."""
+        if self.is_awaiting_approval:
+            self.has_asked |= waited_s > NEXT_SERVER_DELAY_S
+            if waited_s > APPROVAL_TIMEOUT_S:
+                self._answers.is_key_locked = True
+                problem = f"the server accepts your key, but the login did not finish within {APPROVAL_TIMEOUT_S:g} s"
+                raise SshFailed(self.destination, problem, "if your SSH agent asks, approve the key when you try again")
+        elif waited_s > TIMEOUT_S:
+            raise SshFailed(self.destination, _summarize(f"{_read_text(errors)}\nno response within {TIMEOUT_S:g} s"))
 
     def _answer(self, question: Question, mailbox: Mailbox) -> None:
         self.has_asked = True
@@ -252,8 +274,8 @@ class Tunnels:
             self._processes.close()
 
     def _open(self, destination: Destination) -> Tunnel:
-        if asker := self._wait_for_asker():
-            return asker
+        if other := self._wait_for_asker() or self._wait_for_approval():
+            return other
         if self._answers.is_key_locked:  # sshd locks out a client that abandons several logins in a row.
             raise SshFailed(destination, "not tried")
         with self._lock:
@@ -264,6 +286,12 @@ class Tunnels:
             tunnel = self._tunnels.setdefault(destination, Tunnel(destination, self._processes, self._answers))
         tunnel.log_in()
         return self._wait_for_asker() or tunnel
+
+    def _wait_for_approval(self) -> Tunnel | None:
+        """Wait for the logins whose key the user may be approving, and return one that succeeds."""
+        with self._lock:
+            tunnels = list(self._tunnels.values())
+        return next((tunnel for tunnel in tunnels if tunnel.is_awaiting_approval and tunnel.wait_for_login()), None)
 
     def _wait_for_asker(self) -> Tunnel | None:
         """Wait for the login whose questions the user is answering, and return it if it succeeds. It beats a faster one."""
@@ -283,5 +311,11 @@ def _read_text(file: IO[bytes]) -> str:
     return os.pread(file.fileno(), OUTPUT_BYTES_MAX, 0).decode(errors="replace")
 
 
+def _is_signing(log: str) -> bool:
+    """Return whether a verbose log ends between the acceptance of a key and the result of authenticating with it."""
+    return log.rfind("Server accepts key") > log.rfind("Authenticat")
+
+
 def _summarize(text: str) -> str:
-    return " ".join([line.strip() for line in text.splitlines() if line.strip()][-ERROR_LINES_MAX:])
+    lines = [line.strip() for line in text.splitlines() if line.strip() and not _VERBOSE_LINE.match(line)]
+    return " ".join(lines[-ERROR_LINES_MAX:])

@@ -1,7 +1,8 @@
 """A stand-in for an `ssh` that shares connections, with which the real tunnel runs its relay on this machine.
 
-Files in the fake's folder configure it: `HOST.down`, `HOST.silent`, `HOST.question` (whose answer is `secret`), `profile`
-and `settings`. It appends each login to `logins`, and the ID of each of its processes to `pids`.
+Files in the fake's folder configure it: `HOST.down`, `HOST.silent`, `HOST.question` (whose answer is `secret`), `profile`,
+`settings` and `agent` (which holds up each login until it says `yes` or `no`). It appends each login to `logins`, and
+the ID of each of its processes to `pids`.
 """
 
 from __future__ import annotations
@@ -11,16 +12,23 @@ from pathlib import Path
 
 SSH = """#!/bin/sh
 echo $$ >>"$FAKE/pids"
-mode=session path=
+mode=session path= debug=:
 while [ "$1" != -- ]; do
-    case $1 in -G) mode=settings ;; -O) mode=check ;; -N) mode=master ;; -S) path=$2 ;; esac
+    case $1 in -G) mode=settings ;; -O) mode=check ;; -N) mode=master ;; -S) path=$2 ;; -v) debug=echo ;; esac
     shift
 done
 host=$2
 log_in() {
     echo "$host" >>"$FAKE/logins"
+    $debug "OpenSSH_9.2p1 Debian-2, OpenSSL 3.0.19" >&2; $debug "debug1: Connecting to $host port 22." >&2
     [ ! -e "$FAKE/$host.down" ] || { echo "ssh: connect to host $host port 22: Connection refused" >&2; exit 255; }
     [ ! -e "$FAKE/$host.silent" ] || exec sleep 600
+    if [ -e "$FAKE/agent" ]; then
+        $debug "debug1: Server accepts key: anna ED25519 SHA256:x agent" >&2
+        until [ -s "$FAKE/agent" ]; do sleep 0.01; done
+        grep -q yes "$FAKE/agent" || { echo "sign_and_send_pubkey: signing failed: agent refused operation" >&2; exit 255; }
+        $debug "Authenticated to $host using publickey." >&2
+    fi
     [ -e "$FAKE/$host.question" ] || return 0
     for attempt in 1 2 3; do
         "$SSH_ASKPASS" "$(cat "$FAKE/$host.question")" >"$FAKE/answer.$$"

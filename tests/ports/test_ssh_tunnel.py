@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 import termios
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -147,10 +148,36 @@ def test_next_server_is_tried_after_a_refusal_or_a_silence(tunnels, tmp_path, mo
     assert tunnels.open_any([A, B, C])[0].destination == C
 
 
+@pytest.mark.parametrize("answer", ["yes", "no"])
+def test_approving_a_key_is_not_taken_for_a_silent_server(tunnels, tmp_path, monkeypatch, answer):
+    """An agent such as 1Password's asks in a window of its own, and would open another one for each further login."""
+    monkeypatch.setattr(ssh_tunnel, "NEXT_SERVER_DELAY_S", 2.0)
+    monkeypatch.setattr(ssh_tunnel, "TIMEOUT_S", 3.0)
+    (tmp_path / "agent").touch()
+    with ThreadPoolExecutor() as pool:
+        opening = pool.submit(tunnels.open_any, [A, B, C])
+        time.sleep(5)
+        (tmp_path / "agent").write_text(answer)
+        tunnel, failures = opening.result()
+    assert read_words(tmp_path / "logins") == ["a"]
+    if answer == "yes":
+        assert tunnel.destination == A and tunnel.has_asked
+    else:
+        assert str(failures[0]).endswith("failed: sign_and_send_pubkey: signing failed: agent refused operation")
+
+
+def test_key_that_is_never_approved_is_reported(tunnels, tmp_path, monkeypatch):
+    monkeypatch.setattr(ssh_tunnel, "APPROVAL_TIMEOUT_S", 0.1)
+    (tmp_path / "agent").touch()
+    tunnel, failures = tunnels.open_any([A, B])
+    assert tunnel is None and "approve" in failures[0].remedy and read_words(tmp_path / "logins") == ["a"]
+
+
 def test_failure_quotes_ssh_and_has_a_remedy(tunnels, tmp_path):
     (tmp_path / "a.down").touch()
     tunnel, (failure,) = tunnels.open_any([Destination("a", "ann", 2222)])
     assert tunnel is None and "Connection refused" in str(failure) and "ssh -p 2222 ann@a" in failure.remedy
+    assert "debug" not in str(failure) and "OpenSSH" not in str(failure) and "ControlPersist" in failure.remedy
 
 
 def test_missing_ssh_is_reported(tunnels, monkeypatch):
