@@ -172,6 +172,14 @@ def warm_commands() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(autouse=True)
+def forget_command_prefix() -> None:
+    """Undo what a command of an earlier test has set for its process."""
+    from swarm.commands.common.streams import set_command_prefix
+
+    set_command_prefix("")
+
+
 # --- plugins ------------------------------------------------------------------------------------------------------------
 def pytest_configure(config: pytest.Config) -> None:
     for number, default in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, signal.SIG_DFL)):

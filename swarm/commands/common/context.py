@@ -22,7 +22,13 @@ from swarm.commands.common import output
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most, read_first_line
 from swarm.model.text.durations import parse_duration_s
 from swarm.ports.clock import monotonic_seconds
-from swarm.ports.storage.default_paths import CONTEXT_SCHEME, ENVIRONMENT_CONTEXT, LOCAL_CONTEXT, get_current_context
+from swarm.ports.storage.default_paths import (
+    CONTEXT_SCHEME,
+    ENVIRONMENT_CONTEXT,
+    LOCAL_CONTEXT,
+    get_current_context,
+    get_default_context,
+)
 from swarm.ports.storage.paths import ROOT_STATE_DIR, SOCKET_NAME, default_state_dir
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
@@ -158,8 +164,31 @@ def resolve_socket_path(socket_flag: str | None, *, may_renew: bool = True) -> s
         return socket_flag  # Already resolved by a calling command.
     flag_path = parse_path_flag("--socket", socket_flag)
     if flag_path or (from_environment := os.environ.get("SWARM_SOCKET")):
-        return str(flag_path or from_environment)
-    return _resolve_remote_context(may_renew) or str(default_state_dir() / SOCKET_NAME)
+        socket = str(flag_path or from_environment)
+    elif remote := _resolve_remote_context(may_renew):
+        return remote
+    else:
+        socket = str(default_state_dir() / SOCKET_NAME)
+    direct_suggestions(socket)
+    return socket
+
+
+def direct_suggestions(socket: str, *, is_recovery: bool = False) -> None:
+    """Make the commands that this one suggests go to the local daemon at `socket`, if a login would take them elsewhere.
+
+    A variable may be set for this command alone, so its presence proves nothing about the next one. With `is_recovery`,
+    another node on this machine counts as elsewhere too, because it may belong to the original cluster.
+    """
+    from shlex import quote
+
+    default, variable = str(default_state_dir() / SOCKET_NAME), os.environ.get("SWARM_SOCKET")
+    has_login = {get_default_context(), get_current_context()} != {LOCAL_CONTEXT}
+    if not has_login and not (is_recovery and {variable or default, default} != {socket}):
+        output.set_command_prefix("")
+    elif socket == default and not variable:
+        output.set_command_prefix(f"SWARM_CONTEXT={LOCAL_CONTEXT}")
+    else:
+        output.set_command_prefix(f"SWARM_SOCKET={quote(socket)}")
 
 
 def _resolve_remote_context(may_renew: bool) -> str:

@@ -17,6 +17,7 @@ from typing import Any
 
 import attrs
 
+from swarm.commands.common.streams import direct_commands as direct_commands
 from swarm.commands.common.streams import escape_controls
 from swarm.commands.common.streams import fit_table as fit_table
 from swarm.commands.common.streams import measure_width as measure_width
@@ -26,6 +27,7 @@ from swarm.commands.common.streams import print_names as print_names
 from swarm.commands.common.streams import print_table as print_table
 from swarm.commands.common.streams import redirect_to_devnull as redirect_to_devnull
 from swarm.commands.common.streams import sanitize as sanitize
+from swarm.commands.common.streams import set_command_prefix as set_command_prefix
 from swarm.commands.common.streams import write as write
 from swarm.commands.common.streams import write_stderr as write_stderr
 from swarm.model.ids import SHORT_ID_LENGTH as SHORT_ID_LENGTH

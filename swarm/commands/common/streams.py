@@ -34,6 +34,10 @@ ERROR_COLUMN_HEADER = "ERROR"
 from the middle, because an error message starts with the action and ends with the cause.
 """
 ERROR_COLUMN_WIDTH_MIN = 40
+_CLUSTER_COMMAND_PATTERN = (
+    r"(^`|^ +|[;&|] )swarm (?!(?:up|join|recover|restore|unit|setup|login|context)\b|[^;&|]*--(?:socket|state-dir) )"
+)
+_command_prefix = ""
 
 
 def run_and_flush(command: Callable[[], object]) -> None:
@@ -188,12 +192,35 @@ def _get_terminal_width() -> int:
         return DEFAULT_TERMINAL_WIDTH
 
 
+def set_command_prefix(prefix: str) -> None:
+    """Set the assignment, such as `SWARM_CONTEXT=local`, that suggested commands need. See `direct_suggestions`."""
+    global _command_prefix
+    _command_prefix = prefix
+
+
+def direct_commands(text: str) -> str:
+    """Put the prefix before each `swarm` command that the text quotes in backticks, or that is an indented line of its own.
+
+    Commands that choose their own node, and those that run through `ssh`, stay as they are.
+    """
+    if not _command_prefix:
+        return text
+    import re
+
+    def direct(match: re.Match[str]) -> str:
+        if match[0].lstrip("` ").startswith("ssh "):
+            return match[0]
+        return re.sub(_CLUSTER_COMMAND_PATTERN, lambda found: f"{found[1]}{_command_prefix} swarm ", match[0])
+
+    return re.sub(r"`[^`\n]*`|^ +[^`\n]*$", direct, text, flags=re.MULTILINE)
+
+
 def note(text: str) -> None:
     """Print one message for the user on stderr. A closed stderr does not end the command.
 
     Lines after the first are indented, so that a line break in a name or an error cannot forge another message.
     """
-    first, *rest = map(sanitize, text.split("\n"))
+    first, *rest = map(sanitize, direct_commands(text).split("\n"))
     lines = [first, *(line and f"  {line.removeprefix('  ')}" for line in rest)]
     write_stderr("".join(f"{line}\n" for line in lines))
 

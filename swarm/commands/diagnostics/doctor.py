@@ -198,7 +198,8 @@ def _format_findings(findings: Sequence[Finding], servers: Mapping[str, Destinat
         lines = format_details([effect for it in same for effect in it.effects], steps, servers)
         if index:
             yield ""
-        yield from map(output.sanitize, [f"{title}: {first.text}" if title else first.text, *lines])
+        lines.insert(0, f"{title}: {first.text}" if title else first.text)
+        yield from map(output.sanitize, map(output.direct_commands, lines))
 
 
 def _format_node_names(names: Sequence[str]) -> str:

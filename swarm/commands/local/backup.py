@@ -12,12 +12,20 @@ from swarm.ca import backup
 from swarm.commands.common import output
 from swarm.commands.common.backup_coverage import fetch_unprotected_volumes
 from swarm.commands.common.confirmation import confirm, is_interactive
-from swarm.commands.common.context import Context, exit_on_error, exit_with_error, exit_with_usage_error, read_secret
+from swarm.commands.common.context import (
+    Context,
+    direct_suggestions,
+    exit_on_error,
+    exit_with_error,
+    exit_with_usage_error,
+    read_secret,
+)
 from swarm.commands.local.options import StartOptions, build_node_config, validate_options
 from swarm.model.text.quantities import format_size, pluralize
 from swarm.model.users import User
 from swarm.plan.formatting import format_list
 from swarm.ports.storage.disk import sync_parent_directory
+from swarm.ports.storage.paths import SOCKET_NAME
 from swarm.wire.messages.control import TakeBackup
 
 if TYPE_CHECKING:
@@ -94,6 +102,7 @@ def _write_atomically(path: Path, data: bytes) -> None:
 def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webhooks: bool = True) -> None:
     """Create a state directory from a backup."""
     validate_options(options)
+    direct_suggestions(str(options.directory / SOCKET_NAME), is_recovery=True)
     config = build_node_config(options, None)
     header, body = read_backup(file, passphrase)
     import trio

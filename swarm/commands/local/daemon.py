@@ -20,7 +20,14 @@ from typing import BinaryIO
 from swarm.commands.cluster.external_ca import make_cacert_absolute
 from swarm.commands.cluster.locks import AUTOLOCK_NOTICE
 from swarm.commands.common import output
-from swarm.commands.common.context import ExitCode, exit_with_error, exit_with_usage_error, get_exit_code, read_secret
+from swarm.commands.common.context import (
+    ExitCode,
+    direct_suggestions,
+    exit_with_error,
+    exit_with_usage_error,
+    get_exit_code,
+    read_secret,
+)
 from swarm.commands.local.hide_secrets import is_in_process_list
 from swarm.commands.local.options import (
     StartOptions,
@@ -37,7 +44,7 @@ from swarm.commands.local.unit_start import (
     start_unit,
 )
 from swarm.ports import service_manager
-from swarm.ports.storage.paths import DOCKER_SOCKET_NAME, LOG_NAME, NODE_FILE, START_SOCKET_NAME
+from swarm.ports.storage.paths import DOCKER_SOCKET_NAME, LOG_NAME, NODE_FILE, SOCKET_NAME, START_SOCKET_NAME
 from swarm.ports.system.memory import collect_import_garbage, discard_generated_source
 from swarm.runtime.errors import SwarmError
 
@@ -52,6 +59,7 @@ UNLOCK_HINT = (
 def start_node(options: StartOptions, detach: bool) -> None:
     """Start the local node, creating a new cluster on the first start."""
     validate_options(options)
+    direct_suggestions(str(options.directory / SOCKET_NAME))
     if detach:
         _start_detached(options, secret=None)
         return
@@ -93,6 +101,7 @@ def start_detached_node(options: StartOptions) -> None:
 def join_cluster(options: StartOptions, address: str, token: str | None, detach: bool) -> None:
     """Join the local node to a cluster."""
     validate_options(options)
+    direct_suggestions(str(options.directory / SOCKET_NAME))
     check_address("HOST:PORT", address)
     _hide_literal_token(token)
     secret = read_secret(token, "SWARM_TOKEN", "--token")

@@ -22,6 +22,7 @@ from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import (
     Context,
     ExitCode,
+    direct_suggestions,
     exit_on_error,
     exit_with_error,
     exit_with_usage_error,
@@ -112,6 +113,7 @@ class RecoverFlags:
 def recover(context: Context, options: StartOptions, flags: RecoverFlags, now: float) -> None:
     """Recover a cluster on this machine, or resume the recovery that was begun in the state directory."""
     validate_options(options)
+    direct_suggestions(context.socket, is_recovery=True)
     if flags.is_rehearsal and flags.is_cluster_only:
         exit_with_usage_error(
             "--rehearse cannot be used with --cluster-only: a rehearsal never accepts the real workers"

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode
+from swarm.commands.common.context import Context, ExitCode, direct_suggestions
 from swarm.commands.common.daemon_version import note_pending_restart
 from swarm.model.addresses.advertised import find_ipv6_listen_address
 from swarm.model.holds import describe_hold
 from swarm.model.text.rehearsals import DISCARD_COMMAND, HELD_BACK_TEXT
+from swarm.ports.storage.paths import SOCKET_NAME
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
 
 
@@ -23,6 +24,8 @@ def show_status(context: Context, now: float) -> None:
 
 
 def _print_status(view: NodeStatusView, now: float) -> None:
+    if view.is_rehearsal:
+        direct_suggestions(f"{view.state_dir}/{SOCKET_NAME}", is_recovery=True)
     output.print_fields(_build_status_fields(view, now))
     if view.members:
         output.print_lines([""])
@@ -45,9 +48,9 @@ def _build_status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str
     yield "Node", f"{view.node_id} ({view.hostname})" if view.node_id else view.hostname
     yield "Cluster", view.cluster_id
     if view.is_rehearsal:
-        yield "Rehearsal", f"{HELD_BACK_TEXT}; discard it with `{DISCARD_COMMAND}`"
+        yield "Rehearsal", output.direct_commands(f"{HELD_BACK_TEXT}; discard it with `{DISCARD_COMMAND}`")
     yield "Role", view.role
-    yield "State", view.state
+    yield "State", output.direct_commands(view.state)
     yield "Leader", view.leader
     if view.role == "worker":
         yield "Connected to", view.registered_through
@@ -55,7 +58,7 @@ def _build_status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str
         yield "Term", str(view.term)
         yield "Log", f"committed {view.commit_index}, applied {view.applied_index}"
     for note in view.notes:
-        yield "Note", note
+        yield "Note", output.direct_commands(note)
     # Only managers listen. The others reach a worker at the address from which it connects.
     condition = " (if promoted to manager)" if view.role == "worker" else ""
     ipv6 = find_ipv6_listen_address(view.listen_address, view.advertise_address.rpartition(":")[0])

@@ -95,7 +95,7 @@ def _format_incidents(context: Context, conditions: Sequence[Condition]) -> Iter
     servers = find_servers(context, (step for it in incidents for step in it.cause.steps))
     for incident in incidents:
         yield from (
-            f"  {line}"
+            f"  {output.direct_commands(line)}"
             for line in (incident.cause.text, *format_details(incident.effects, incident.cause.steps, servers))
         )
 

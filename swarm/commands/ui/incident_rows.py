@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from swarm.classes import frozen
+from swarm.commands.common.streams import direct_commands
 from swarm.commands.ui.tones import Tone, is_problem
 from swarm.model.reports.conditions import Level, ObjectHealth, Step, SubjectType
 from swarm.model.reports.incidents import describe_effects, format_details, format_step_command, group_by_cause
@@ -59,7 +60,11 @@ def build_incident_rows(health_by_row: Mapping[str, ObjectHealth], servers: Serv
             view=_VIEWS_BY_SUBJECT.get(health_by_row[row_ids[it.cause.key]].subject, ""),
             rows=tuple(dict.fromkeys(row_ids[condition.key] for condition in (it.cause, *it.effects))),
             effects=tuple(describe_effects(it.effects, EFFECT_LINES_MAX)),
-            steps=tuple(Step(step.text, format_step_command(step, servers)) for step in it.cause.steps),
+            steps=tuple(Step(step.text, _format_command(step, servers)) for step in it.cause.steps),
         )
         for it in group_by_cause(condition for condition, _ in found)[:INCIDENTS_MAX]
     ]
+
+
+def _format_command(step: Step, servers: Servers) -> str:
+    return direct_commands(f" {format_step_command(step, servers)}")[1:]

@@ -54,6 +54,11 @@ def get_current_context() -> str:
     """
     if name := os.environ.get("SWARM_CONTEXT"):
         return name
+    return get_default_context()
+
+
+def get_default_context() -> str:
+    """Return the name of the context that commands use without SWARM_CONTEXT."""
     # Either variable is enough: a CI job that lacks the other one must fail, not deploy to some other cluster.
     if os.environ.get("SWARM_ADDRESS") or _ACCESS_TOKEN_PREFIX in os.environ.get("SWARM_TOKEN", ""):
         return ENVIRONMENT_CONTEXT
