@@ -8,8 +8,8 @@ import io
 import os
 import sys
 
-from swarm.commands.local.hide_secrets import hide_secrets
-
+INTERRUPTED_EXIT_CODE = 130
+"""`ExitCode.INTERRUPTED`, whose module may be the one that was loading."""
 GC_THRESHOLD_ALLOCATIONS = 200_000
 """The number of allocations between garbage collections. Most commands end before the first one; with Python's default,
 they would spend a quarter of their time scanning freshly imported classes. A daemon sets its own thresholds.
@@ -17,7 +17,17 @@ they would spend a quarter of their time scanning freshly imported classes. A da
 
 
 def main() -> None:
+    """Run the command. Ctrl-C ends it without a traceback, even while it is loading."""
+    try:
+        _load_and_run()
+    except KeyboardInterrupt:
+        raise SystemExit(INTERRUPTED_EXIT_CODE) from None
+
+
+def _load_and_run() -> None:
     """Hide secrets from the process list, then run the command."""
+    from swarm.commands.local.hide_secrets import hide_secrets
+
     gc.set_threshold(GC_THRESHOLD_ALLOCATIONS)
     atexit.register(gc.freeze)  # skips the collections at interpreter shutdown
     _restart_in_utf8_mode()

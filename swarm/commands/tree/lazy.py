@@ -180,8 +180,10 @@ class LazyGroup(FullHelpGroup):
             note(f"error: {text}")
             note(f"hint: {hint}")
             code = error.exit_code
-        except click.Abort:  # Standard input reached EOF at a prompt.
-            code = 1
+        except click.Abort as error:
+            if isinstance(error.__context__, KeyboardInterrupt):  # Ctrl-C came while the options were parsed.
+                raise KeyboardInterrupt from None
+            code = 1  # Standard input reached EOF at a prompt.
         raise SystemExit(code or 0)
 
     def invoke(self, ctx: click.Context) -> Any:
