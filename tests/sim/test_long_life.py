@@ -199,3 +199,22 @@ def test_managers_return_after_two_years(managers: int) -> None:
             verify_chain(credentials.certificate_pem, credentials.root_pem, world.nodes["m1"].machine.clock.now())
 
     assert_no_violations("two years", story)
+
+
+def test_worker_with_an_expired_certificate_waits_for_its_manager() -> None:
+    async def story(world: World) -> None:
+        await world.boot(managers=1, workers=1)
+        await world.converge(60, stays_s=1)
+        for name in world.nodes:
+            await world.crash(name, power=True)
+        advance_clocks(world, 200 * DAY_S)
+        world.start("w1")
+        await trio.sleep(600)
+        assert world.nodes["w1"].is_up and not world.nodes["w1"].exits
+        world.start("m1")
+        await trio.sleep(90)
+        await world.converge(120, stays_s=1)
+        for credentials in list_node_credentials(world):
+            verify_chain(credentials.certificate_pem, credentials.root_pem, world.nodes["m1"].machine.clock.now())
+
+    assert_no_violations("worker first", story)

@@ -244,8 +244,8 @@ async def renew_expired(
     """Renew a certificate that expired while the host was down, through any manager that responds.
 
     Raise `SwarmError` with DENIED (the node was removed, or its certificate expired too long ago, so it must rejoin) or
-    UNAVAILABLE (no manager responds). A manager continues starting after UNAVAILABLE, because its own CA renews the
-    certificate once its store is open.
+    UNAVAILABLE (no manager responds). The node continues starting after UNAVAILABLE: its renewer keeps trying,
+    and a manager's own CA renews the certificate once its store is open.
     """
     old, node = state.require_credentials(), state.require_node()
     dialer.trust(old.root_pem)

@@ -109,12 +109,16 @@ async def _load_credentials(
     try:
         return await renew_expired(state, node_file.managers, dialer=dialer, clock=clock, progress=progress)
     except SwarmError as error:
-        if error.code is not ErrorCode.UNAVAILABLE or node_file.role is not Role.MANAGER:
+        if error.code is not ErrorCode.UNAVAILABLE:
             raise
-    progress(
-        "no other manager could renew this node's certificate; "
-        "this manager will renew it locally after loading the cluster state"
-    )
+        reason = error.text
+    if node_file.role is Role.MANAGER:
+        progress(
+            "no other manager could renew this node's certificate; "
+            "this manager will renew it locally after loading the cluster state"
+        )
+    else:
+        progress(f"{reason}; the node starts, and renews it when a manager answers")
     return credentials
 
 
