@@ -20,6 +20,7 @@ from swarm.commands.common.parse import parse_pairs
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.services.waiting import wait_for_services
 from swarm.model.ids import FileNumber
+from swarm.model.ingress.login_files import warn_about_logins
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX
 from swarm.model.shipped_files import ARCHIVE_MAGIC
 from swarm.model.specs import LATEST_FILE_NUMBER
@@ -82,6 +83,9 @@ def update(
     output.flush_stdout()  # Print the result before any waiting starts.
     if not context.quiet:
         output.note(_describe_update_result(written))
+    protected = {route.auth.casefold() for service in written.services for route in service.spec.routes}
+    if data is not None and kind is FileKind.SECRET and view.name.casefold() in protected:
+        output.warn(warn_about_logins(view.name, data))
     if not wait.detach:
         wait_for_services(context, written.services, wait)
 

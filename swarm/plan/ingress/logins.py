@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import codecs
 import hashlib
 import re
 from base64 import b64encode
 
 from swarm.model.cluster_files import ClusterFile
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ingress.login_files import list_logins
 
 LOGINS_MAX = 1_000
 """The maximum number of logins in a secret. Every proxy keeps an entry for each login of each host that uses it."""
+_UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _PASSWORD_HASH_PATTERN = re.compile(rb"[^:]+:(\$(apr1|1|2[abxy]|5|6)\$|\{SHA\})\S{20,}")
+"""The hashes that every release has refused."""
+_ANY_HASH_PATTERN = re.compile(
+    rb"""[^:]+:[\s"']*"""
+    rb"((\\?\$){1,2}(apr1|[1567y]|2[abxy]?|gy|sha1|scrypt|argon2\w+|pbkdf2[\w-]*)\\?\$|\{S?(SHA\d*|MD5)\})\S{20,}"
+)
+"""The beginning of a hash in the crypt or LDAP format, even if it is quoted, or escaped for Compose or a shell."""
 
 
 def hash_login(login: bytes) -> str:
@@ -21,12 +30,17 @@ def hash_login(login: bytes) -> str:
 
 def hash_logins(secret: bytes) -> tuple[str, ...]:
     """Return the sorted digests of a secret's `user:password` lines. Comments and all other lines are skipped."""
-    return tuple(sorted(set(map(hash_login, _list_logins(secret)))))
+    return tuple(sorted(set(map(hash_login, list_logins(secret)))))
 
 
-def check_login_secret(secret: ClusterFile, service_name: str) -> None:
-    """Raise INVALID unless the secret is a usable list of logins for a route's `auth`. The error never quotes the content."""
-    logins = _list_logins(secret.data)
+def check_login_secret(secret: ClusterFile, service_name: str, *, is_in_use: bool = False) -> None:
+    """Raise INVALID unless the secret is a usable list of logins for a route's `auth`. The error never quotes the content.
+
+    Content that `is_in_use` by the service passes the checks that release 0.3 lacked, so that they block no update or rollback.
+    """
+    logins = list_logins(secret.data)
+    if is_in_use and secret.data.startswith(_UTF16_MARKS):
+        return  # Release 0.3 did not decode it, and so found no problem in it.
     if secret.driver:
         problem = f"driver {secret.driver} provides its content only to tasks"
     elif secret.template:
@@ -35,7 +49,9 @@ def check_login_secret(secret: ClusterFile, service_name: str) -> None:
         problem = "it has no line of the form user:password"
     elif len(logins) > LOGINS_MAX:
         problem = f"it has {len(logins)} logins, and the limit is {LOGINS_MAX}"
-    elif any(map(_PASSWORD_HASH_PATTERN.fullmatch, logins)):
+    elif b"\0" in b"".join(logins) and not is_in_use:
+        problem = "it is not UTF-8 text"
+    elif any(map(_PASSWORD_HASH_PATTERN.fullmatch if is_in_use else _ANY_HASH_PATTERN.match, logins)):
         problem = "it contains password hashes, as in an htpasswd file, instead of passwords"
     else:
         return
@@ -44,8 +60,3 @@ def check_login_secret(secret: ClusterFile, service_name: str) -> None:
         f"secret {secret.name} cannot protect a route of service {service_name}: {problem}",
         {"hint": "`auth` needs an ordinary secret, with one user:password line for each login"},
     )
-
-
-def _list_logins(secret: bytes) -> list[bytes]:
-    lines = [line for line in secret.splitlines() if not line.lstrip().startswith(b"#")]
-    return [line for line in lines if all(line.partition(b":"))]

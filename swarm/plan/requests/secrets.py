@@ -17,6 +17,7 @@ from swarm.model.codec.changes import ENTRY_BYTES_MAX, encode_transactions
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import FileNumber, Instant, NodeId
+from swarm.model.ingress.login_files import warn_about_logins
 from swarm.model.labels import SHIPPED_LABEL
 from swarm.model.objects import ClusterFile, Service, make_name_key
 from swarm.model.reports.views import ConfigContent, FileConsumer, FileView, UpdateFileResult
@@ -294,8 +295,23 @@ def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> 
         raise _make_missing_files_error(view, spec, subject or f"service {spec.name}", missing)
     for use in dict.fromkeys(pinned[make_auth_reference(route)] for route in spec.routes if route.auth):
         if secret := view.files.resolve_reference(use):
-            check_login_secret(secret, spec.name)
+            check_login_secret(secret, spec.name, is_in_use=_has_protected_routes(view, secret, spec.name))
     return replace_file_versions(spec, pinned.__getitem__)
+
+
+def _has_protected_routes(view: StoreView, secret: ClusterFile, service_name: str) -> bool:
+    """Return whether a revision of the service has a route whose `auth` has this content."""
+    service = view.get_service_by_name(service_name)
+    revisions = () if service is None else view.revisions_of(service.id)
+    uses = {make_auth_reference(route) for revision in revisions for route in revision.spec.routes if route.auth}
+    return any(_refers_to_same_content(view, use, secret) for use in uses)
+
+
+def warn_about_login_secrets(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield warnings about the doubtful lines in the secrets that protect the spec's routes."""
+    for name in sorted({route.auth for route in spec.routes if route.auth}):
+        if secret := view.files.get_latest(FileKind.SECRET, name):
+            yield from warn_about_logins(name, secret.data)
 
 
 def _make_missing_files_error(

@@ -46,7 +46,7 @@ from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.networks import resolve_network_names, warn_about_unpublished_ports
 from swarm.plan.requests.published_ports import assign_published_ports
 from swarm.plan.requests.routes import warn_about_routes
-from swarm.plan.requests.secrets import pin_file_versions
+from swarm.plan.requests.secrets import pin_file_versions, warn_about_login_secrets
 from swarm.plan.requests.transactions import make_out_of_date_error, require_manager_version
 from swarm.plan.scheduler.filters import find_static_failure, has_required_gpus
 from swarm.plan.scheduler.requirements import build_requirements
@@ -99,6 +99,7 @@ def check_spec(
         *_warn_about_held_ports(view, spec),
         *warn_about_exposed_ports(spec, old_spec),
         *warn_about_routes(view, spec),
+        *warn_about_login_secrets(view, spec),
         *warn_about_unexpanded_templates(spec),
     )
     return (

@@ -5,12 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from swarm.model.changes import Delete, Kind
 from swarm.model.ids import NodeId
+from swarm.model.ingress.login_files import warn_about_logins
 from swarm.model.states import FileKind, UpdateState
 from swarm.plan.ingress.logins import LOGINS_MAX, hash_login, hash_logins
+from swarm.plan.requests import secrets
 from swarm.plan.requests.secrets import build_update_reply, remove_files, update_file
+from swarm.plan.requests.services import check_spec
 from swarm.wire.messages.secrets import UpdateFile
 from tests.plan.ingress.admission_world import ANNA, BOB, ROLLS_BACK, RouteWorld, expect_refusal
 
@@ -106,3 +111,66 @@ def test_client_needs_a_login_that_every_secret_of_the_host_has(world: RouteWorl
     world.put_secret("shop_more", b"bob:two\neve:three")
     world.put("shop_api", "a.test/api:80,auth=shop_more")
     assert world.get_site("a.test").logins == (hash_login(b"bob:two"),)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+def test_encoding_and_line_endings_change_no_login(encoding: str, newline: str) -> None:
+    data = "ann:één\n# note: x\nbob:two\n".replace("\n", newline).encode(encoding)
+    assert set(hash_logins(data)) == {hash_login("ann:één".encode()), hash_login(b"bob:two")}
+    assert not list(warn_about_logins("s", data))
+
+
+@given(st.binary())
+def test_any_bytes_are_read_without_an_error(data: bytes) -> None:
+    for prefix in (b"", b"\xff\xfe", b"\xef\xbb\xbf"):
+        hash_logins(prefix + data)
+        list(warn_about_logins("s", prefix + data))
+
+
+HASH = "abcdefgh$0123456789012345678901"
+NEWLY_REFUSED = [
+    *(
+        f"ann:{prefix}{HASH}".encode()
+        for prefix in ("$$apr1$$", "$$2y$$05$$", "\\$2y\\$", "$y$", "$argon2id$", "{SSHA}")
+    ),
+    f"ann:$apr1${HASH} ".encode(),
+    f'ann: "$2b${HASH}"'.encode(),
+    f"ann:$apr1${HASH}".encode("utf-16"),
+    "ann:one".encode("utf-16-le"),
+]
+
+
+@pytest.mark.parametrize("data", NEWLY_REFUSED)
+def test_disguised_hash_is_refused_unless_an_earlier_release_accepted_it(
+    world: RouteWorld, data: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert "cannot protect" in expect_refusal(world.put_secret, "shop_logins", data)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(secrets, "check_login_secret", lambda *_, **__: None)
+        world.put_secret("shop_logins", data)
+    world.converge("shop_web", ROUTE, image="app:2")
+    world.roll_back("shop_web")
+    assert "cannot protect" in world.refuse("api", "b.test:80,auth=shop_logins")
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        (b"eve:hunter2 ", "a space"),
+        (b"eve: hunter2", "a space"),
+        (b"  eve:hunter2", "a space"),
+        ("eve:hunter2\xa0".encode(), "a space"),
+        (b"eve:hunter2 # intern", "not a comment"),
+        (b'eve:"hunter2"', "quotes"),
+        (b"eve:hunter2\xe9", "not UTF-8"),
+        (b"eve=hunter2", "ignored"),
+    ],
+)
+def test_doubtful_line_keeps_its_meaning_and_is_reported(world: RouteWorld, line: bytes, warning: str) -> None:
+    world.put_secret("shop_logins", b"ann:a phrase#1\n" + line)
+    world.pass_time(60)
+    assert (hash_login(line) in world.get_site("a.test").logins) == (b":" in line)
+    spec = world.store.get_service_by_name("shop_web").spec
+    (text,) = [it for it in check_spec(world.store, spec, spec, check_templates=lambda *_: None) if "logins" in it]
+    assert text.startswith("secret shop_logins, line 2: ") and warning in text and "hunter2" not in text
