@@ -7,6 +7,7 @@ from swarm.commands.common.context import exit_with_usage_error, read_secret, re
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
 from swarm.model.backups.connections import check_connection, check_password, normalize_url, parse_environment
 from swarm.model.backups.targets import TargetConnection
+from swarm.model.text import decode_text
 
 PASSWORD_VARIABLE = "SWARM_BACKUP_PASSWORD"
 PASSWORD_HINT = f"use --password @FILE, --password - (standard input) or {PASSWORD_VARIABLE}"
@@ -48,7 +49,7 @@ def read_text_file(flag: str, path: str | None) -> str | None:
     if path is None:
         return None
     try:
-        return read_at_most(path, SECRET_BYTES_MAX).decode("utf-8-sig")
+        return decode_text(read_at_most(path, SECRET_BYTES_MAX))
     except UnicodeDecodeError:
         exit_with_usage_error(f"{flag}: the file is not text")
     except (OSError, ValueError) as error:

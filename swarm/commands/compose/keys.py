@@ -31,7 +31,7 @@ class ComposeKey:
     fate: SupportLevel
     text: str = ""
     usual: str = ""
-    """The default value of an unsupported key. The key is accepted if it has this value, because it then has no effect."""
+    """The value of an unsupported key that describes what the cluster does anyway. It is accepted without a warning."""
     is_swarm_without: bool = False
     """True if `swarm` rejects the key but `docker stack deploy` ignores it. Services on Docker Swarm therefore already
     run without the setting.
@@ -131,6 +131,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_keys(
             SupportLevel.DIFFERS,
             build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](#images); "
+            "build secrets stay local; "
             "without `image` the name is `STACK-SERVICE`, as in Docker Compose",
             **dict.fromkeys(("cpu_quota", "cpu_period"), "the quota divided by the period is used as `cpus`"),
             container_name="a DNS name on the service's networks; each container is still named after its task",
@@ -149,11 +150,21 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             device_cgroup_rules="tasks may use only what `devices` lists, unless they are `privileged`",
             cpu_shares="tasks compete for CPU time with equal weights; use `deploy.resources` to reserve or limit it",
             mem_swappiness="as in Docker with cgroup v2; use `memswap_limit` to limit swap",
-            oom_kill_disable="as in Docker with cgroup v2; use `oom_score_adj` to protect a task",
-            pull_policy="a node pulls images that it does not have",
             pull_refresh_after="each deploy looks up the tags of images",
             develop="this key applies only to local development",
-            attach="a stack runs in the background; run `swarm svc logs` to see a service's output",
+        ),
+        "attach": ComposeKey(
+            SupportLevel.IGNORED,
+            "a stack runs in the background; run `swarm svc logs` to see a service's output",
+            "false",
+        ),
+        "oom_kill_disable": ComposeKey(
+            SupportLevel.IGNORED, "as in Docker with cgroup v2; use `oom_score_adj` to protect a task", "false"
+        ),
+        "pull_policy": ComposeKey(
+            SupportLevel.IGNORED,
+            "`always` applies; see `--resolve-image` and `--build`",
+            "always",
         ),
         **_mark_rejected(
             "external_links", "connect both services to an external network", is_ignored_by_docker_swarm=True
@@ -275,11 +286,11 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             SupportLevel.DIFFERS,
             driver="`overlay`; `bridge` is accepted with a warning, and the network still spans all nodes",
         ),
-        **_mark_keys(SupportLevel.IGNORED, enable_ipv4="networks have IPv4 addresses"),
+        "enable_ipv4": ComposeKey(SupportLevel.IGNORED, "networks have IPv4 addresses", "true"),
     },
     "networks.NAME.ipam": {
         **_mark_supported("config"),
-        **_mark_keys(SupportLevel.IGNORED, driver="the cluster assigns addresses itself"),
+        "driver": ComposeKey(SupportLevel.IGNORED, "the cluster assigns addresses itself", "default"),
         **_mark_rejected("options", "the cluster assigns addresses itself"),
     },
     "networks.NAME.ipam.config[]": {

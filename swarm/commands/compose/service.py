@@ -38,6 +38,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, PidMode
 from swarm.model.templates.specs import validate_templates
+from swarm.model.text import decode_text
 
 _SERVICE_SECTION = "services.NAME"
 
@@ -278,7 +279,7 @@ def _read_env_file(
         scope.variables.unset.add(variable)
 
     try:
-        text = read_file_content(element, name, scope.read).decode(errors="surrogateescape")
+        text = decode_text(read_file_content(element, name, scope.read), "surrogateescape")
         if is_raw:
             return parse_raw_env_file(text, name, scope.environment)
         scope.variables.note_references(text)

@@ -90,6 +90,8 @@ class Stack:
     """See `DeployStack.creatable_paths`."""
     private_paths: tuple[str, ...] = ()
     """See `StackDeclaration.private_paths`."""
+    build_secrets: tuple[str, ...] = ()
+    """The names of the secrets that only builds use. They stay on the building machine, and are not among `files`."""
 
     def get_service_key(self, name: str) -> str:
         """Return the key that a service has in the Compose file."""
@@ -153,10 +155,12 @@ def read_stack(
         {DEFAULT_NETWORK: ComposeValue(None, f"networks.{DEFAULT_NETWORK}", "", findings), **top["networks"].entries()}
     )
     volumes = {key: parts.parse_volume(key, element) for key, element in top["volumes"].entries().items()}
+    declared_files = {(kind, key): it for kind in FileKind for key, it in top[f"{kind.value}s"].entries().items()}
+    # Only the builder needs a build's secrets, so their content may be missing or unfit for the cluster.
+    for_builds = {(FileKind.SECRET, key) for key in _list_build_secrets(described.values())} & declared_files.keys()
     files = {
-        (kind, key): parts.parse_file(kind, key, element)
-        for kind in FileKind
-        for key, element in top[f"{kind.value}s"].entries().items()
+        key: parts.parse_file(*key, _ignore_findings(element) if key in for_builds else element)
+        for key, element in declared_files.items()
     }
     local = {key: network.name for key, network in networks.items() if _is_host_local_network(network)}
     scope = ComposeScope(
@@ -191,6 +195,12 @@ def read_stack(
     backups = [
         rule for key, element in parts.backup_elements.items() for rule in parse_backup(element, volumes[key], specs)
     ]
+    needed = {route.auth for spec in specs for route in spec.routes}
+    needed |= {secret for volume in parts.volumes for secret in volume.secrets.values()}
+    for key in sorted(for_builds):
+        if files[key].name in needed:
+            parts.parse_file(*key, declared_files[key])  # reports its problems after all
+    build_secrets = [files.pop(key) for key in sorted(for_builds) if files[key].name not in needed]
     if findings.problems:
         raise ComposeError(findings.problems, unset)
     declared = {*networks, *[network.name for network in networks.values()]}
@@ -236,7 +246,24 @@ def read_stack(
         ),
         dotted_keys={full: str(key) for full, key in keys.items() if "." in key},
         creatable_paths=tuple(sorted(path for path, may_create in scope.host_paths.items() if may_create)),
+        build_secrets=tuple([file.name for file in build_secrets if isinstance(file, StackFile)]),
     )
+
+
+def _list_build_secrets(services: Collection[ComposeValue]) -> set[str]:
+    """Return the keys of the secrets that a `build` section names, and that no service mounts."""
+
+    def list_secrets(owner: ComposeValue | None) -> set[str]:
+        listed = None if owner is None else _ignore_findings(owner).entries().get("secrets")
+        items = [] if listed is None else listed.items()
+        return {(item.entries().get("source", item) if isinstance(item.value, dict) else item).text() for item in items}
+
+    built = {key for service in services for key in list_secrets(_ignore_findings(service).entries().get("build"))}
+    return built.difference(*map(list_secrets, services))
+
+
+def _ignore_findings(element: ComposeValue) -> ComposeValue:
+    return evolve(element, findings=ComposeDiagnostics())
 
 
 def _list_build_platforms(

@@ -162,7 +162,8 @@ class ComposeValue:
                 if not schema[key].usual or element.value != schema[key].usual:
                     element.refuse(f"not supported: {schema[key].workaround}")
             elif schema[key].fate is SupportLevel.IGNORED:
-                element.warn(f"ignored: {schema[key].text}")
+                if not schema[key].usual or element.value != schema[key].usual:
+                    element.warn(f"ignored: {schema[key].text}")
             else:
                 accepted[key] = element
         return ComposeSection(self, schema, accepted, ComposeValue(None, self.path, self.line, self.findings))

@@ -10,6 +10,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import exit_with_usage_error, read_secret
 from swarm.commands.common.input import PAYLOAD_BYTES_MAX, describe_read_error, read_at_most
 from swarm.commands.compose.source.env_files import parse_raw_env_file
+from swarm.model.text import decode_text
 
 
 def load_file_flags(flags: dict[str, Any]) -> dict[str, Any]:
@@ -45,7 +46,7 @@ def _resolve_bare_variables(entries: Sequence[str]) -> list[str]:
 def _read_env_file(path: str) -> dict[str, str]:
     """Read variables like `docker run --env-file`: a bare name takes its value from this command's environment, if set."""
     try:
-        return parse_raw_env_file(read_at_most(path, PAYLOAD_BYTES_MAX).decode(), path, os.environ)
+        return parse_raw_env_file(decode_text(read_at_most(path, PAYLOAD_BYTES_MAX)), path, os.environ)
     except (OSError, ValueError) as error:
         exit_with_usage_error(f"--env-file {path}: {describe_read_error(error)}")
 

@@ -27,12 +27,14 @@ from swarm.commands.stacks.images import (
 )
 from swarm.commands.stacks.sources import Project, are_files_named, load_project
 from swarm.commands.stacks.unresolved_tags import require_resolved_tags
+from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
 from swarm.model.states import FileKind
 from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.wire.client import reuse_connections
 from swarm.wire.messages.control import ListServices
+from swarm.wire.messages.secrets import ListFiles
 from swarm.wire.messages.stacks import DeployResult, DeployStack
 
 if TYPE_CHECKING:
@@ -66,6 +68,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     sources, environment = project.sources, project.environment
     stack, selection, report = _prepare_stack(context, project, files, options)
     builders = selection.builders if selection else stack
+    _warn_about_stored_build_secrets(context, stack)
     if options.services:
         keys = tuple(map(stack.get_service_key, builders.built))
         options = evolve(options, build=options.build and bool(keys), build_flags=(*options.build_flags, *keys))
@@ -239,3 +242,11 @@ def _deploy_stepwise(
     if options.plan:
         return result
     return evolve(result, unfinished=(*stepwise.apply(result.steps, shown), *result.unfinished))
+
+
+def _warn_about_stored_build_secrets(context: Context, stack: Stack) -> None:
+    """Name the build secrets that an earlier deploy has stored. They are kept, because an older release may mount them."""
+    for view in context.ask(ListFiles(FileKind.SECRET)) if stack.build_secrets else ():
+        if view.name in stack.build_secrets and view.labels.get(STACK_LABEL) == stack.name:
+            text = f"secret {view.name} is used only for builds, so its copy in the cluster is no longer updated"
+            output.warn([f"{text}; remove it with `swarm secret rm {view.name}`"])

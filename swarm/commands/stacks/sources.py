@@ -18,6 +18,7 @@ from swarm.commands.compose.source.files import ENVIRONMENT_FILE, ComposeFile
 from swarm.commands.compose.source.paths import FileReader
 from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX, ComposeError, decode_compose_file
 from swarm.commands.compose.stack import Stack, read_stack
+from swarm.model.text import decode_text
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 """The files to look for in the current directory, in order, when none is named."""
@@ -52,7 +53,7 @@ def load_environment(
     sources = sources or VariableSources()
     for path in env_files:
         try:
-            text = (read or read_file)(path).decode(errors="surrogateescape")
+            text = decode_text((read or read_file)(path), "surrogateescape")
             values = parse_env_file(text, path, {**variables, **read_process_environment()}, unset.append)
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"--env-file {path}: {describe_read_error(error)}")
@@ -114,7 +115,7 @@ def _find_default_files(variables: Mapping[str, str]) -> list[str]:
 def _read_dotenv() -> dict[str, str]:
     """Return the variables in `.env`. Errors in it are reported later, when the Compose files are interpolated."""
     try:
-        text = read_file(ENVIRONMENT_FILE).decode(errors="surrogateescape")
+        text = decode_text(read_file(ENVIRONMENT_FILE), "surrogateescape")
         return parse_env_file(text, ENVIRONMENT_FILE, read_process_environment(), lambda name: None)
     except (OSError, ValueError):
         return {}

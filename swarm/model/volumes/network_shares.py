@@ -116,7 +116,7 @@ def add_share_credentials(options: Mapping[str, str], content: str) -> dict[str,
     set any other mount option. The message reveals nothing of the secret.
     """
     login = []
-    for number, line in enumerate(content.splitlines(), 1):
+    for number, line in enumerate(content.removeprefix("\ufeff").splitlines(), 1):
         name, equals, value = line.lstrip().partition("=")
         name = name.strip().lower()
         if not equals or name.startswith("#"):

@@ -24,6 +24,8 @@ _ENTRY_PATTERN = re.compile(
 _QUOTED_VALUE_PATTERN = re.compile(r"'(?P<single>(?:[^'\\]|\\.)*)'|\"(?P<double>(?:[^\"\\]|\\.)*)\"", re.DOTALL)
 _BLANKS_AND_COMMENTS_PATTERN = re.compile(r"(?:\s+|#[^\n]*)*")
 """Matches the blank lines and comments between entries."""
+_ENTRY_AFTER_CR_PATTERN = re.compile(r"\r[ \t]*(?:#|(?:export[ \t]+)?[\w.\-]+[ \t]*[=:\r])")
+"""Matches where a carriage return alone ends a line."""
 _ESCAPE_PATTERN = re.compile(r"\\(0[0-3][0-7]{2}|.)", re.DOTALL)
 _CHARACTERS_BY_ESCAPE = {
     "a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v", '"': '"', "\\": "\\", "$": "$$",
@@ -84,6 +86,7 @@ def parse_env_file(
     Single-quoted values are not interpolated. A name without a value is looked up in the same places and omitted if it
     is not found.
     """
+    text = _convert_line_endings(text)
     variables: dict[str, str] = {}
     scope = ChainMap(dict(values), variables, dict(earlier_variables or {}))
     # Limit the total size: lines that refer to earlier lines can grow exponentially.
@@ -108,7 +111,7 @@ def parse_env_file(
 def parse_raw_env_file(text: str, file: str, values: Mapping[str, str]) -> dict[str, str]:
     """Return the variables of an env file whose values are taken literally, including quotes, dollar signs and spaces."""
     variables: dict[str, str] = {}
-    for number, line in enumerate(text.removeprefix("\ufeff").split("\n"), 1):
+    for number, line in enumerate(_convert_line_endings(text).removeprefix("\ufeff").split("\n"), 1):
         entry = line.removesuffix("\r").lstrip()
         if not entry or entry.startswith("#"):
             continue
@@ -118,6 +121,11 @@ def parse_raw_env_file(text: str, file: str, values: Mapping[str, str]) -> dict[
         if equals or name in values:
             variables[name] = value if equals else values[name]
     return variables
+
+
+def _convert_line_endings(text: str) -> str:
+    """Replace lone carriage returns with line feeds if the file uses them to end lines. Otherwise they belong to values."""
+    return re.sub(r"\r(?!\n)", "\n", text) if _ENTRY_AFTER_CR_PATTERN.search(text) else text
 
 
 def _iter_entries(text: str, file: str) -> Iterator[tuple[str, str | None, bool, int]]:

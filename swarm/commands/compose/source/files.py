@@ -20,6 +20,7 @@ from swarm.commands.compose.source.syntax import parse_documents
 from swarm.commands.compose.source.text import ComposeError, SourceText, Value, decode_compose_file, find_location
 from swarm.commands.compose.source.variables import interpolate_tree
 from swarm.commands.compose.wording import UNSET_VARIABLES
+from swarm.model.text import decode_text
 
 ENVIRONMENT_FILE = ".env"
 """The default env file, next to the first Compose file. Variables in the user's environment take precedence."""
@@ -87,7 +88,7 @@ class _ComposeLoader:
     def load_env_file(self, environment: Mapping[str, str], path: str, is_required: bool = True) -> Mapping[str, str]:
         """Return `environment` plus the variables of an env file. Variables that are already set take precedence."""
         try:
-            text = self.read(path).decode(errors="surrogateescape")
+            text = decode_text(self.read(path), "surrogateescape")
             values = parse_env_file(text, path, environment, self._record_unset_variable)
             self.variables.note_references(text)
             self.variables.supplied.setdefault(path, set()).update(values.keys() - environment.keys())

@@ -5,11 +5,12 @@ The meaning of a value is determined by its key rather than by YAML's type rules
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import TypeAlias
+
+from swarm.model.text import decode_text
 
 TOTAL_CHARACTERS_MAX = 1 << 24
 """The maximum total length of all values, counting alias and variable expansions. A single config can have up to a
@@ -87,7 +88,7 @@ class ComposeError(Exception):
 
 def decode_compose_file(data: bytes) -> str:
     """Decode a Compose file: as UTF-16 if it starts with that byte order mark, as PowerShell writes it, else as UTF-8."""
-    return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8")
+    return decode_text(data)
 
 
 def _parse_location(problem: str) -> tuple[str, int]:
