@@ -346,7 +346,13 @@ def _compare_service(
         key = change.served.record.slot, change.served.record.target
         if old.spec is not None or (key in before and before[key].location == locate_record(change.served.record)):
             losses[key] = _revise_loss(view, change, specs, losses.get(key))
-    yield from filter(None, losses.values())
+    stack = spec.labels.get(STACK_LABEL, "")
+    for loss in filter(None, losses.values()):
+        if old.spec is None and old.stack != stack:  # The match is only a guess.
+            text = f"if stack {stack} is the removed stack {old.stack} under a new name, {loss.text}"
+            yield evolve(loss, text=f"{text}; if it is another application, nothing is lost")
+        else:
+            yield loss
     if old.spec is not None and old.data:
         yield from _find_covered_directories(view, old.data, old.spec, spec)
 

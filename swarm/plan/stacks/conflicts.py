@@ -138,12 +138,14 @@ def find_empty_volume_warnings(declaration: StackDeclaration, existing: Inventor
     """Yield a warning for each new, empty volume whose data may be in an unused volume of a stack that is gone.
     The two volumes are matched by their Compose key.
 
-    Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind.
+    Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind. A name is weak evidence, so
+    it counts only for a database, or if no node has recorded the mounts that `plan/losses/mounts.py` compares.
     """
     with_data = [view for view in existing.volumes if view.volume.homes and view.made is None]
     stack_volumes = list_stack_volumes(declaration)
     prefixes = tuple([f"{name}_" for name in existing.stack_names])
     abandoned = [it for it in with_data if not it.services and not it.volume.name.startswith(prefixes)]
+    abandoned = [it for it in abandoned if it.volume.name not in existing.recorded_volumes]
     for name in sorted(set(stack_volumes) - {view.volume.name for view in with_data}):
         suffix = name.removeprefix(declaration.name)
         for other in abandoned:
@@ -151,5 +153,6 @@ def find_empty_volume_warnings(declaration: StackDeclaration, existing: Inventor
                 yield (
                     f"volume {name} starts empty, but the unused volume {other.volume.name} has data on "
                     f"{', '.join(other.homes)}. If the stack was renamed, "
-                    f"set `name: {other.volume.name}` on volume {suffix[1:]} in the Compose file"
+                    f"set `name: {other.volume.name}` on volume {suffix[1:]} in the Compose file; "
+                    "if it is another application, ignore this"
                 )

@@ -61,6 +61,8 @@ class Inventory:
     """The names of the services whose tasks fail their database check, if the release's author allows any data (`--yes`)."""
     stack_names: frozenset[str] = frozenset()
     """The names of the stacks that have services, if `volumes` are listed."""
+    recorded_volumes: frozenset[str] = frozenset()
+    """The unused volumes without a database whose mounts the nodes have recorded."""
 
 
 def read_inventory(
@@ -104,11 +106,12 @@ def read_inventory(
         overdue += [it for it in find_overdue_handovers(view, spec) if it.old_writer in undeclared]
         yield
     missing = [spec for spec in declaration.services if view.get_service_by_name(spec.name) is None]
+    volumes = list_volume_views(view) if has_volumes(declaration) else ()
     return Inventory(
         tuple({service.id: service for service in (*members, *named)}.values()),
         tuple(filter(None, map(view.networks.get_by_name, network_names))),
         tuple(files.values()),
-        list_volume_views(view) if has_volumes(declaration) else (),
+        volumes,
         frozenset(changed_files),
         stale,
         frozenset([service.spec.name for service in members if needs_retry(view, service)]),
@@ -117,6 +120,15 @@ def read_inventory(
         tuple(overdue),
         find_former_mounts(view, declaration.name, missing),
         stack_names=list_stack_names(view.services() if has_volumes(declaration) else ()),
+        recorded_volumes=_find_recorded_volumes(view, volumes),
+    )
+
+
+def _find_recorded_volumes(view: StoreView, volumes: Iterable[VolumeView]) -> frozenset[str]:
+    """Return the unused volumes whose mounts a node has recorded, and that hold no database."""
+    records = {it.volume.name: view.data_mounts.list_for_source(it.volume.name) for it in volumes if not it.services}
+    return frozenset(
+        name for name, found in records.items() if found and not any(it.is_database or it.holds_sqlite for it in found)
     )
 
 

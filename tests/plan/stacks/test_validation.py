@@ -11,7 +11,7 @@ from swarm.model import stack_fragments
 from swarm.model.changes import Create
 from swarm.model.codec.changes import ENTRY_BYTES_MAX, encode_transactions
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.ids import FileNumber, NodeId
+from swarm.model.ids import FileNumber, NodeId, Slot
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Global, Mount, NetworkAttachment, Port, TaskSpec
@@ -19,6 +19,7 @@ from swarm.model.specs.networks import NetworkSpec
 from swarm.model.stacks import ExternalObject, ReleaseStep, StackDeclaration, StackFile, StepVerb, VolumeCopies
 from swarm.model.states import FileKind, MountType, PublishMode
 from swarm.model.users import Quota, User, UserRole
+from swarm.model.volumes.inventory import DataMount, DataMountKind, DirectoryContent
 from swarm.model.volumes.replicas import FailoverPolicy as Failover
 from swarm.plan.requests.secrets import create_file
 from swarm.plan.stacks import history, validation
@@ -210,3 +211,12 @@ def test_admin_is_warned_about_a_stack_that_a_deployer_created(grants: tuple[str
     assert world.deploy(declaration, author="@anna", plan_only=True).warnings == ()
     warnings = world.deploy(declaration, plan_only=True).warnings
     assert any("created by the deployer anna" in warning for warning in warnings) == is_warned
+
+
+@pytest.mark.parametrize("content", [DirectoryContent.FILES, DirectoryContent.POSTGRESQL])
+def test_database_of_a_removed_stack_is_mentioned_even_if_it_was_mounted_differently(content: DirectoryContent) -> None:
+    world = StackWorld()
+    record = DataMount(NodeId("a"), DataMountKind.NAMED, "store_data", "store_db", Slot(1), "/other", content, "store")
+    world.commit(Create(Volume("store_data", (VolumePrimary(NodeId("a"), "a"),))), Create(record))
+    warnings = world.deploy(declare(mount("web", "shop_data")), plan_only=True).warnings
+    assert any("shop_data starts empty" in text for text in warnings) == (content is not DirectoryContent.FILES)
