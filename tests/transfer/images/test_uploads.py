@@ -158,16 +158,18 @@ def test_catalog_keeps_first_and_newest_names_across_restarts(tmp_path: Path) ->
 
 async def upload(node: TransferProcess, image: LocalImage, upload_id: str, *reusable: str) -> tuple[int, str]:
     """Upload an image under a new name. Return the number of layers that were sent, and the image's digest."""
-    begin = transfer.BeginUpload(upload_id, f"{image.name}-up", image.id, image.layers, image.platform, reusable)
-    missing = expect_success(await node.ask(begin)).layers
     with export_image(image) as archive:
+        image_id = archive.config_digest
+        assert image.has_manifest_id or image_id == image.id
+        begin = transfer.BeginUpload(upload_id, f"{image.name}-up", image_id, image.layers, image.platform, reusable)
+        missing = expect_success(await node.ask(begin)).layers
         for layer in missing:
             for chunk, _ in archive.read_layer(layer):
                 is_last = len(chunk) < UPLOAD_CHUNK_BYTES_MAX
                 expect_success(await node.ask(transfer.WriteUpload(upload_id, layer, zlib.compress(chunk), is_last)))
         imported = expect_success(await node.ask(transfer.FinishUpload(upload_id, archive.config)))
     await node.ask(transfer.AbortUpload(upload_id))
-    assert (imported.id, imported.platform) == (image.id, image.platform)
+    assert (imported.id, imported.platform) == (image_id, image.platform)
     return len(missing), imported.digest
 
 
@@ -186,8 +188,10 @@ async def test_only_layers_of_reusable_images_are_skipped(tmp_path: Path, engine
         assert count == 1
         assert await upload(node, images[1], "u3", first, second) == (0, second)
         assert await upload(node, images[1], "u4") == (2, second)
-    tags = (await engine.inspect("image", images[0].id))["RepoTags"]
-    assert tags == [f"swarm.invalid/{name.partition(':')[0]}:{first[7:19]}"], "an upload gets only its immutable name"
+    immutable_name = f"swarm.invalid/{name.partition(':')[0]}:{first[7:19]}"
+    stored = await engine.inspect("image", immutable_name)
+    assert stored["RootFS"]["Layers"] == list(images[0].layers)
+    assert stored["RepoTags"] == [immutable_name], "an upload gets only its immutable name"
 
 
 async def test_upload_needs_room_on_every_disk_of_the_image_store(tmp_path: Path) -> None:
