@@ -83,10 +83,17 @@ unpack() { # PACKAGE: provides its programs. Installing it would also start a se
 }
 
 start_engine() {
+    local engine=${SWARM_LAB_ENGINE:-} firewall=${SWARM_LAB_FIREWALL:-}  # see `tests/lab/chosen_engine.py`
     if docker info >/dev/null 2>&1; then
+        if [ -n "$engine$firewall" ]; then
+            echo "the tests would use the engine that is running: stop it, or unset SWARM_LAB_ENGINE and SWARM_LAB_FIREWALL" >&2
+            exit 1
+        fi
         echo "docker: using the engine that is running"
     else
-        dockerd --data-root "$state/docker" --exec-root "$state/exec" --pidfile "$state/docker.pid" \
+        [ "$firewall" != nftables ] || sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
+        PATH=${engine:+$engine:}$PATH dockerd ${firewall:+"--firewall-backend=$firewall"} \
+            --data-root "$state/docker" --exec-root "$state/exec" --pidfile "$state/docker.pid" \
             >"$state/dockerd.log" 2>&1 &
         local dockerd_pid=$!
         echo "$dockerd_pid" >"$state/engine.pid"

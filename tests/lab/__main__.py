@@ -1,6 +1,6 @@
 """Runs a lab for trying things by hand. It needs root, debootstrap, nft and ssh, and has no route out.
 
-    python -m tests.lab up LAB m1 m2=prepared        # adds SSH servers: empty (the default), prepared or workstation
+    python -m tests.lab up LAB m1 m2=prepared        # adds SSH servers: empty (the default), prepared, sid or workstation
     python -m tests.lab up LAB --cluster m1 m2 m3 w1 # forms a cluster of this checkout; names with a leading w are workers
     python -m tests.lab client LAB swarm setup m1    # runs a program in the lab's network, with this checkout's swarm
     python -m tests.lab run LAB m1 docker ps         # runs a command on a machine as root
@@ -79,8 +79,8 @@ def form_cluster(lab: Lab, names: Sequence[str]) -> None:
 def add_servers(lab: SshLab, machines: Sequence[str]) -> None:
     wanted = [(name, tree or Tree.EMPTY) for name, _, tree in (machine.partition("=") for machine in machines)]
     check_names(*lab.machines, *(name for name, _ in wanted))
-    if unknown := {tree for _, tree in wanted} - {Tree.EMPTY, Tree.PREPARED, Tree.WORKSTATION}:
-        sys.exit(f"unknown kind of server {min(unknown)}: use empty, prepared or workstation")
+    if unknown := {tree for _, tree in wanted} - {Tree.EMPTY, Tree.PREPARED, Tree.SID, Tree.WORKSTATION}:
+        sys.exit(f"unknown kind of server {min(unknown)}: use empty, prepared, sid or workstation")
     if not lab.home.exists():
         create_lab(lab.hardware)
         lab.create_client()

@@ -1,6 +1,7 @@
 #!/bin/bash
-# Process 1 of a machine: boot.sh FOLDER CGROUP. FOLDER has the machine's disk, and its containers run below CGROUP.
-# The code in FOLDER/source, if that exists, replaces that of the installed package.
+# Process 1 of a machine: boot.sh FOLDER CGROUP [ENGINE-OPTION].
+# FOLDER has the machine's disk, and its containers run below CGROUP.
+# The code in FOLDER/source, if that exists, replaces that of the installed package. So does the engine in FOLDER/engine.
 set -eu
 folder=$(realpath "$1") root=$1/root tree=$(readlink "$1/tree") checkout=$(readlink "$1/source" || true)
 hostname "${folder##*/}"
@@ -12,12 +13,13 @@ mount --rbind /dev "$root/dev"
 mount -t tmpfs tmpfs "$root/dev/shm"
 mount -t tmpfs tmpfs "$root/run"
 mount -t tmpfs tmpfs "$root/tmp"
-for state in docker swarm; do # an overlay cannot lie on another one
+for state in containerd docker swarm; do # an overlay cannot lie on another one
     mkdir -p "$folder/disk/$state" "$root/var/lib/$state"
     mount --bind "$folder/disk/$state" "$root/var/lib/$state"
 done
-mkdir -p "$root"/{old,run/lock,run/checkout,mnt/shared}
+mkdir -p "$root"/{old,run/lock,run/checkout,run/engine,mnt/shared}
 mount --bind "$folder/../../shared" "$root/mnt/shared"
+[ ! -e "$folder/engine" ] || mount --bind -o ro "$folder/engine" "$root/run/engine"
 if [ -n "$checkout" ]; then
     mount --bind "$checkout" "$root/run/checkout"
     for installed in "$root"/{usr/lib,opt}/swarm/lib/python3*/site-packages/swarm; do # the package's Python and libraries stay
@@ -35,7 +37,6 @@ mv "/old$folder"/{new-pid,pid}
 umount -l /old
 exec /bin/bash -c '
     trap "kill \$(cat /run/docker.pid); swarm stop --processes; exit" TERM
-    engine="exec dockerd --cgroup-parent=/$0"
     . /run/before >/var/log/before.log 2>&1
-    ($engine) >/var/log/engine.log 2>&1 </dev/null &
-    while :; do sleep 3600 & wait $!; done' "$2"
+    PATH=/run/engine:$PATH dockerd "--cgroup-parent=/$0" "$@" >/var/log/engine.log 2>&1 </dev/null &
+    while :; do sleep 3600 & wait $!; done' "${@:2}"

@@ -6,6 +6,7 @@ container.
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 import subprocess
@@ -20,6 +21,7 @@ from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.ids import NodeId
 from swarm.ports.network.links import NetworkDevices
+from tests.lab import chosen_engine
 from tests.lab.dead_runs import record, remove_dead_runs, unmount_below
 from tests.lab.host import run
 from tests.lab.network import HUB, PREFIX, Network, new_network
@@ -44,19 +46,22 @@ class Machine:
         self.engine = Engine({"DOCKER_HOST": f"unix://{directory}/docker.sock"})
         self._daemon: subprocess.Popen[bytes] | None = None
 
-    def start(self, *, live_restore: bool = True, has_containerd_store: bool = False) -> None:
+    def start(self, *, live_restore: bool = True, has_containerd_store: bool | None = None) -> None:
         """Start the engine, with its previous state if it has run before. With `live_restore`, its containers keep
-        running when it stops.
+        running when it stops. The image store is by default that of the engine's version.
         """
         self.directory.mkdir(exist_ok=True)
         files = {"data-root": "data", "exec-root": "exec", "pidfile": "pid"}
         options = [f"--{option}={self.directory}/{name}" for option, name in files.items()]
         options += [f"--host={self.engine.address}", f"--live-restore={live_restore}"]
-        if has_containerd_store:
-            (self.directory / "daemon.json").write_text('{"features": {"containerd-snapshotter": true}}')
+        if has_containerd_store is not None:
+            settings = {"features": {"containerd-snapshotter": has_containerd_store}}
+            (self.directory / "daemon.json").write_text(json.dumps(settings))
             options.append(f"--config-file={self.directory}/daemon.json")
+        chosen_engine.prepare_network(self.space)
         with (self.directory / "log").open("ab") as log:
-            self._daemon = subprocess.Popen([*self.inside, "dockerd", *options], stdout=log, stderr=log)
+            command = [*self.inside, *chosen_engine.build_command(), *options]
+            self._daemon = subprocess.Popen(command, stdout=log, stderr=log)
         deadline = time.monotonic() + START_S_MAX
         while subprocess.run(["docker", "-H", self.engine.address, "info"], capture_output=True).returncode:
             log_text = (self.directory / "log").read_text()[-2000:]

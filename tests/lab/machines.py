@@ -22,6 +22,7 @@ from pathlib import Path
 from attrs import frozen
 
 from swarm.testing.daemons import wait_until
+from tests.lab import chosen_engine
 from tests.lab.cache import CACHE, hold_lock
 from tests.lab.host import ROOT, run_long
 from tests.lab.images import Image
@@ -185,6 +186,8 @@ class Lab:
         for part in ("upper", "work", "root", "disk"):
             (node.folder / part).mkdir(parents=True)
         (node.folder / "tree").symlink_to(tree)
+        if chosen_engine.DIRECTORY:
+            (node.folder / "engine").symlink_to(chosen_engine.DIRECTORY)
         (node.folder / "new-number").write_text(str(number))
         (node.folder / "new-number").rename(node.folder / "number")  # Another thread may be listing the machines.
         return node
@@ -192,8 +195,9 @@ class Lab:
     def power_on(self, node: Node) -> None:
         """Connect a machine and boot it from its disk."""
         space = self.network.add_host(node.number)
+        chosen_engine.prepare_network(space)
         spaces = ("unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--propagation", "private")
-        boot = ("bash", str(Path(__file__).with_name("boot.sh")), str(node.folder), space.name)
+        boot = ("bash", str(Path(__file__).with_name("boot.sh")), str(node.folder), space.name, *chosen_engine.OPTIONS)
         with (node.folder / "console").open("ab") as console:
             streams = {"stdin": subprocess.DEVNULL, "stdout": console, "stderr": console}
             outer = subprocess.Popen([*space.inside, *spaces, *ENVIRONMENT, *boot], start_new_session=True, **streams)

@@ -1,4 +1,4 @@
-"""A lab of new Debian 13 servers with real sshd and sudo, for the commands that work over SSH. It needs root.
+"""A lab of new Debian servers with real sshd and sudo, for the commands that work over SSH. It needs root.
 
     with open_servers("setup", ["m1", "m2", "m3"], Tree.PREPARED) as lab:
         lab.swarm("setup", "root@m1", "admin@m2", "admin@m3").check_returncode()
@@ -36,10 +36,11 @@ from pathlib import Path
 from attrs import frozen
 
 from swarm.testing.daemons import wait_until
+from tests.lab import chosen_engine
 from tests.lab.host import ROOT, run
 from tests.lab.machines import ENVIRONMENT, START_S, Lab, Node, open_lab
 from tests.lab.network import Space
-from tests.lab.trees import PYTHON, Tree, build_tree
+from tests.lab.trees import PYTHON, SID_TREES, Tree, build_tree
 
 CLIENT_NEEDS = ("ssh", "ssh-keygen")
 """What a test of these servers passes to the `needs` marker."""
@@ -62,11 +63,10 @@ ip addr add {address}/24 dev eth0
 [ ! -e /etc/rc.local ] || sh /etc/rc.local
 exec env -i PATH=/usr/sbin:/usr/bin /usr/sbin/init
 """
-# The stand-in has no socket activation. With its own cgroup, each machine's containers get a fair share of a busy host.
-_DOCKER_DROP_IN = """[Service]
+_ENGINE_DROP_IN = """[Service]
+Environment=PATH=/run/engine:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin
 ExecStart=
-ExecStart=/usr/sbin/dockerd --containerd=/run/containerd/containerd.sock --exec-opt native.cgroupdriver=cgroupfs \
---cgroup-parent=/{cgroup}
+ExecStart={command}
 """
 _FIREWALL = "table inet lab { chain output { type filter hook output priority 0; tcp dport 4242 drop; }; }"
 # `ssh` finds the home directory in /etc/passwd, and ignores HOME.
@@ -126,7 +126,7 @@ class SshLab:
         all_files = {
             "/etc/hostname": f"{host_name or name}\n",
             "/etc/machine-id": f"{uuid.uuid4().hex}\n",
-            "/usr/lib/systemd/system/docker.service.d/lab.conf": _DOCKER_DROP_IN.format(cgroup=node.space.name),
+            **_build_engine_drop_ins(node, tree),
             **_SMALL_STAND_INS,
             **{f"/usr/{program}": systemd for program in _SYSTEMD_PROGRAMS},
             **files,
@@ -239,6 +239,21 @@ def build_client_environment(home: Path) -> list[str]:
 
 def get_public_address(node: Node) -> str:
     return f"{PUBLIC_PREFIX}{node.number}"
+
+
+def _build_engine_drop_ins(node: Node, tree: Tree) -> dict[str, str]:
+    """Return the files that make a machine's units start the engine that the run has chosen, by their paths."""
+    # The stand-in has no socket activation. With its own cgroup, each machine's containers get a fair share of a busy host.
+    dockerd = ["dockerd", "--containerd=/run/containerd/containerd.sock", "--exec-opt=native.cgroupdriver=cgroupfs"]
+    dockerd.append(f"--cgroup-parent=/{node.space.name}")
+    if tree in SID_TREES:
+        dockerd.append("--feature=containerd-snapshotter=true")
+    if tree not in (Tree.WORKSTATION, Tree.SID_WORKSTATION):  # These have no `nft`.
+        dockerd += chosen_engine.OPTIONS
+    return {
+        f"/usr/lib/systemd/system/{unit}.service.d/lab.conf": _ENGINE_DROP_IN.format(command=command)
+        for unit, command in (("docker", " ".join(dockerd)), ("containerd", "containerd"))
+    }
 
 
 def _generate_key(path: Path) -> str:

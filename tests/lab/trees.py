@@ -30,7 +30,7 @@ PYTHON = "/usr/lib/lab/usr/bin/python3.13"
 
 
 class Tree(StrEnum):
-    """The Debian 13 trees that several suites use."""
+    """The trees that several suites use. All but the last two are Debian 13."""
 
     EMPTY = "empty"
     """A new server: sshd and sudo, but no Python, Docker, HAProxy, nftables or restic."""
@@ -40,6 +40,16 @@ class Tree(StrEnum):
     """A developer's machine: pipx, Git, and Docker with Compose."""
     NODE = "node"
     """A prepared server with Compose, whose `swarm` command runs the source code that the machine mounts at boot."""
+    SID = "sid"
+    """A new server like Ubuntu's: Debian sid with uutils, sudo-rs and the newest Python. It has none of a node's packages.
+    Its engine, once installed, uses the containerd store.
+    """
+    SID_WORKSTATION = "sid-workstation"
+    """Such a machine with the packages of a workstation."""
+
+
+SID_TREES = (Tree.SID, Tree.SID_WORKSTATION)
+NEWEST_PYTHON = (ROOT / ".python-version").read_text().strip()
 
 
 # wireguard-go stands in for the kernel's module, which the host may lack.
@@ -63,6 +73,16 @@ mkdir /tmp/python && cd /tmp/python
 apt-get -qq download python3.13-minimal libpython3.13-minimal libpython3.13-stdlib
 for package in *.deb; do dpkg-deb --extract $package /usr/lib/lab; done
 {PYTHON} -I -c 'import argparse, json, pathlib, select, shlex, socket, subprocess, uuid'
+"""
+# A diversion outlasts an upgrade of the package.
+_REPLACE_PROGRAMS = """
+for program in /usr/lib/cargo/bin/coreutils/* /usr/lib/cargo/bin/sudo /usr/lib/cargo/bin/visudo; do
+    for path in /usr/bin/${program##*/} /usr/sbin/${program##*/}; do
+        [ -e $path ] || continue
+        dpkg-divert --quiet --local --no-rename $path
+        coreutils ln --symbolic --force $program $path
+    done
+done
 """
 
 
@@ -101,6 +121,12 @@ def build_tree(kind: Tree) -> Path:
         scripts = (_CREATE_USERS, _UNPACK_PYTHON, _build_repository)
         offered = (_ADDED, _ALSO_IN_REPOSITORY, _ALSO_IN_WHEELHOUSE, list_requirements(), ROOT / "constraints.txt")
         return derive_tree(kind, bootstrap(), _BASE, _configure_server, *scripts, *offered)
+    if kind is Tree.SID:
+        packages = f"{_BASE} openssh-client rust-coreutils sudo-rs python{NEWEST_PYTHON}"
+        inputs = (build_tree(Tree.EMPTY), _REPLACE_PROGRAMS)  # That tree's recipe has everything else that is used.
+        return derive_tree(kind, bootstrap("sid"), packages, _configure_sid, *inputs)
+    if kind is Tree.SID_WORKSTATION:
+        return derive_tree(kind, build_tree(Tree.SID), f"{_ADDED[Tree.WORKSTATION]} python{NEWEST_PYTHON}-venv")
     if kind is Tree.NODE:
         packages = f"docker-buildx docker-compose {_ALSO_IN_REPOSITORY}"
         return derive_tree(kind, build_tree(Tree.PREPARED), packages, _install_swarm)
@@ -133,6 +159,18 @@ def _configure_server(tree: Path) -> None:
         tree / "srv/wheels", f"--constraint={ROOT}/constraints.txt", *list_requirements(), *_ALSO_IN_WHEELHOUSE
     )
     (tree / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
+
+
+def _configure_sid(tree: Path) -> None:
+    run_in_tree(tree, f"set -e {_CREATE_USERS} {_REPLACE_PROGRAMS}")
+    run_long("cp", "--archive", f"{build_tree(Tree.EMPTY)}/usr/lib/lab", f"{tree}/usr/lib")
+    run_in_tree(tree, f"{APT_INSTALL} --download-only python{NEWEST_PYTHON}-venv")
+    _build_repository(tree)
+    wheels = (f"--constraint={ROOT}/constraints.txt", *list_requirements(), *_ALSO_IN_WHEELHOUSE)
+    download_wheels(tree / "srv/wheels", *wheels, python=NEWEST_PYTHON)
+    shutil.copy(build_tree(Tree.EMPTY) / "etc/pip.conf", tree / "etc")
+    # pipx itself runs on Debian's default Python, which is older for some months after a release.
+    (tree / "etc/profile.d/pipx.sh").write_text(f"export PIPX_DEFAULT_PYTHON=python{NEWEST_PYTHON}\n")
 
 
 def _install_swarm(tree: Path) -> None:

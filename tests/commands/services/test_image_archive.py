@@ -25,6 +25,7 @@ from swarm.ports.network.free_ports import free_port
 from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
 from swarm.wire.messages.image_uploads import UploadImage, UploadTicket
+from tests.lab import chosen_engine
 from tests.lab.engines import Machine, create_lan
 from tests.lab.host import run
 from tests.transfer.outcomes import expect_success
@@ -35,7 +36,7 @@ OCI = "application/vnd.oci.image"
 
 
 def probe_containerd_store() -> str:
-    major = int(run("dockerd", "--version").split()[2].partition(".")[0])
+    major = int(run(*chosen_engine.build_command(), "--version").split()[2].partition(".")[0])
     return "" if major >= 26 else "the containerd store needs Docker Engine 26"
 
 

@@ -217,7 +217,8 @@ def open_reader(title: str, tree: Tree = Tree.PREPARED, images: Sequence[Image] 
     ):
         for server in SERVERS:
             lab.add(server, tree, files=internet.files)
-        _copy_checkout(lab.add_workstation(WORKSTATION, files=internet.files, number=WORKSTATION_NUMBER))
+        own_tree = Tree.SID_WORKSTATION if tree is Tree.SID else Tree.WORKSTATION
+        _copy_checkout(lab.add_workstation(WORKSTATION, own_tree, files=internet.files, number=WORKSTATION_NUMBER))
         reader = Reader(lab, internet, transcript)
         try:
             yield reader

@@ -11,6 +11,7 @@ import trio
 from swarm.ports.network import router_advertisements
 from tests.executors.docker.cluster_networks.test_networks import place
 from tests.executors.docker.cluster_networks.test_networks_ipv6 import BACKEND
+from tests.lab import chosen_engine
 from tests.lab.engines import Machine, create_lan
 
 pytestmark = pytest.mark.needs("own-engine")
@@ -43,6 +44,11 @@ async def advertise(router: Machine, host: Machine) -> None:
             await trio.lowlevel.checkpoint()
 
 
+def probe_engine_enables_forwarding() -> str:
+    return "with nftables, the engine does not enable forwarding" if chosen_engine.FIREWALL == "nftables" else ""
+
+
+@pytest.mark.needs(probe=probe_engine_enables_forwarding)
 async def test_advertised_route_survives_an_ipv6_network(directory: trio.Path) -> None:
     with create_lan(1) as (router, (host,)):
         host.start()
