@@ -76,9 +76,9 @@ def add_nodes(record: SshRecord, nodes: Mapping[str, Destination]) -> SshRecord:
     return _set_addresses(updated, *addresses, *map(SshRoute, nodes.values()))
 
 
-def prefer_route(record: SshRecord, address: SshRoute) -> SshRecord:
+def prefer_route(record: SshRecord, route: SshRoute) -> SshRecord:
     """Return the record with this SSH address first."""
-    return _set_addresses(record, address, *record.routes)
+    return _set_addresses(record, route, *record.routes)
 
 
 def record_success(record: SshRecord, destination: Destination, *, has_asked: bool) -> SshRecord:

@@ -78,9 +78,9 @@ def _record_success(login: UserLogin, tunnel: Tunnel) -> None:
             ssh_records.update_record(login.name, login.cluster_id, change)
 
 
-def connect_by_route(ssh_address: SshRoute) -> socket.socket:
+def connect_by_route(route: SshRoute) -> socket.socket:
     """Return a socket that leads to the SSH address's own manager. Raises `DialError`."""
-    tunnel, failures = _tunnels.open_any([ssh_address.destination])
+    tunnel, failures = _tunnels.open_any([route.destination])
     if tunnel is None:
         raise failures[0]
-    return tunnel.connect(ssh_address.manager)
+    return tunnel.connect(route.manager)

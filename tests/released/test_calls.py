@@ -1,5 +1,5 @@
 """Checks that the classes, functions and methods of the test kit and the executors accept the same calls as in release
-74876c1b.
+74876c1b, and that some other functions accept the same calls as in release 0.3.0.
 
 `released_calls.txt` has one line per module. A parameter with `=` has a default. Two constructors that only their own
 executor calls are listed without parameters.

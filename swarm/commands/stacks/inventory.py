@@ -90,11 +90,11 @@ class StackView:
     configs: int = 0
 
 
-def summarize_stacks(objects: ClusterInventory) -> list[StackView]:
+def summarize_stacks(inventory: ClusterInventory) -> list[StackView]:
     """Return all stacks sorted by name, including those that have only networks or secrets left."""
     summaries = []
-    for name in sorted({labels[STACK_LABEL] for labels in objects.labels if STACK_LABEL in labels}):
-        owned = objects.filter_by_stack(name)
+    for name in sorted({labels[STACK_LABEL] for labels in inventory.labels if STACK_LABEL in labels}):
+        owned = inventory.filter_by_stack(name)
         kinds = [view.kind for view in owned.files]
         summaries.append(
             StackView(

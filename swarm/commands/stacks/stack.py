@@ -147,18 +147,18 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_conf
     context.show(list(objects_by_stack), list(objects_by_stack))
 
 
-def remove_stacks(context: Context, objects_by_stack: Mapping[str, ClusterInventory], wait: WaitOptions) -> None:
+def remove_stacks(context: Context, inventories: Mapping[str, ClusterInventory], wait: WaitOptions) -> None:
     """Remove the stacks that have these objects, without asking. Exit with an error if that fails."""
-    names = list(objects_by_stack)
+    names = list(inventories)
     # A running release would go on creating objects, so it is canceled before the objects are listed for removal.
-    if [name for name in objects_by_stack if _remove_releases(context, name, keeps_history=True)]:
+    if [name for name in inventories if _remove_releases(context, name, keeps_history=True)]:
         everything = fetch_inventory(context)
-        objects_by_stack = {name: everything.filter_by_stack(name) for name in objects_by_stack}
-    services = [view.service for objects in objects_by_stack.values() for view in objects.services]
+        inventories = {name: everything.filter_by_stack(name) for name in inventories}
+    services = [view.service for objects in inventories.values() for view in objects.services]
     backed_up = fetch_volumes_with_policy(context, services)
     covered = fetch_covered_volumes(context, services)
     try:
-        _remove_services(context, services, wait, any(it.networks or it.files for it in objects_by_stack.values()))
+        _remove_services(context, services, wait, any(it.networks or it.files for it in inventories.values()))
     except SystemExit:
         report_ended_backups(context, covered)
         output.note(
@@ -166,12 +166,12 @@ def remove_stacks(context: Context, objects_by_stack: Mapping[str, ClusterInvent
         )
         raise
     report_ended_backups(context, covered)
-    for objects in objects_by_stack.values():
+    for objects in inventories.values():
         for kind in FileKind:
             _remove_files(context, kind, {view.name for view in objects.files if view.kind is kind})
         if objects.networks:
             context.ask(RemoveNetworks(tuple([view.network.name for view in objects.networks])))
-    for name in objects_by_stack:
+    for name in inventories:
         _remove_releases(context, name, keeps_history=False)
     if backed_up:
         output.note(

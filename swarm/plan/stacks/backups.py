@@ -31,7 +31,7 @@ from swarm.plan.stacks.declarations import STACK_OBJECTS_MAX
 from swarm.plan.stacks.inventory import Inventory
 
 
-def expand_backup_rules(declaration: StackDeclaration, existing: Inventory) -> tuple[VolumeBackup, ...]:
+def expand_backup_rules(declaration: StackDeclaration, inventory: Inventory) -> tuple[VolumeBackup, ...]:
     """Return one rule for each volume. A name such as `data-{{.Task.Slot}}` stands for the volume of each declared
     replica, and for the existing volumes of other slots.
     """
@@ -42,7 +42,7 @@ def expand_backup_rules(declaration: StackDeclaration, existing: Inventory) -> t
         if rule.name not in plain
         for spec in declaration.services
         if rule.name in find_local_volumes(spec)
-        for name in _expand_template(rule.name, spec, existing)
+        for name in _expand_template(rule.name, spec, inventory)
     }
     return tuple((expanded | plain).values())
 
@@ -63,13 +63,13 @@ def _expand_template(source: str, spec: ServiceSpec, existing: Inventory) -> Ite
             yield name
 
 
-def plan_backup_steps(declaration: StackDeclaration, existing: Inventory) -> Iterator[ReleaseStep]:
+def plan_backup_steps(declaration: StackDeclaration, inventory: Inventory) -> Iterator[ReleaseStep]:
     """Yield a step for each policy that changes. The rules must have been expanded.
 
     Backups are turned on in the first stage, so that a release that stops halfway leaves no volume without them. Other
     changes wait for the last stage, so that a release that fails neither stops backups nor deletes any.
     """
-    policies = {view.volume.name: view.volume.backup for view in existing.volumes}
+    policies = {view.volume.name: view.volume.backup for view in inventory.volumes}
     for rule in declaration.backups:
         stored = policies.get(rule.name)
         if not rule.target:
@@ -83,7 +83,7 @@ def plan_backup_steps(declaration: StackDeclaration, existing: Inventory) -> Ite
         desired = evolve(base, target=rule.target, schedule=schedule, keep=rule.keep or base.keep, verify=verify)
         if stored is None:
             # The policy would be refused while a service still uses the name for another kind of volume.
-            is_blocked = any(_mounts_other_kind(service.spec, rule.name) for service in existing.services)
+            is_blocked = any(_mounts_other_kind(service.spec, rule.name) for service in inventory.services)
             settings = _describe_policy(desired).items()
             text = ", ".join(f"{key} {value}" for key, value in settings if key != "verify" or verify)
             stage = StepStage.CLEANUP if is_blocked else StepStage.RESOURCES

@@ -21,13 +21,13 @@ class Conflict(NamedTuple):
     text: str
 
 
-def find_conflicts(declaration: StackDeclaration, existing: Inventory) -> list[Conflict]:
+def find_conflicts(declaration: StackDeclaration, inventory: Inventory) -> list[Conflict]:
     """Return the missing external objects, the names that are taken, and the changes to immutable settings."""
     return [
-        *_find_missing_externals(declaration, existing),
-        *find_name_conflicts(declaration, existing),
-        *_find_network_changes(declaration, existing),
-        *_find_service_changes(declaration, existing),
+        *_find_missing_externals(declaration, inventory),
+        *find_name_conflicts(declaration, inventory),
+        *_find_network_changes(declaration, inventory),
+        *_find_service_changes(declaration, inventory),
     ]
 
 
@@ -49,9 +49,9 @@ def _find_missing_externals(declaration: StackDeclaration, existing: Inventory) 
             )
 
 
-def find_name_conflicts(declaration: StackDeclaration, existing: Inventory) -> Iterator[Conflict]:
+def find_name_conflicts(declaration: StackDeclaration, inventory: Inventory) -> Iterator[Conflict]:
     """Yield a conflict for each name that is already used by an object outside the stack."""
-    owners = _map_owners(existing)
+    owners = _map_owners(inventory)
     for kind, name in [
         *(("service", spec.name) for spec in declaration.services),
         *(("network", network.name) for network in declaration.networks),
@@ -115,37 +115,37 @@ def _find_service_changes(declaration: StackDeclaration, existing: Inventory) ->
             yield Conflict("service", spec.name, f"the mode of service {spec.name} cannot change: {remedy}")
 
 
-def list_notes(declaration: StackDeclaration, existing: Inventory, prune: bool) -> Iterator[str]:
+def list_notes(declaration: StackDeclaration, inventory: Inventory, prune: bool) -> Iterator[str]:
     """Yield a note for each difference between the declaration and the cluster that a deploy leaves in place, and
     for each service that begins to publish a port that routes need.
     """
-    labels = {network.id: network.labels for network in existing.networks}
+    labels = {network.id: network.labels for network in inventory.networks}
     for network in declaration.networks:
         if labels.get(make_network_key(network.name), network.labels) != network.labels:
             yield f"network {network.name} keeps its original labels, because network labels cannot be changed"
-    for service in () if prune else find_obsolete_services(declaration, existing):
+    for service in () if prune else find_obsolete_services(declaration, inventory):
         yield f"service {service.spec.name} is no longer in the file; --prune removes it"
-    noted = {it.spec.name for it in existing.services if list_proxy_ports(it.spec, existing.proxy_ports)}
+    noted = {it.spec.name for it in inventory.services if list_proxy_ports(it.spec, inventory.proxy_ports)}
     for spec in declaration.services:
-        if spec.name not in noted and (ports := list_proxy_ports(spec, existing.proxy_ports)):
+        if spec.name not in noted and (ports := list_proxy_ports(spec, inventory.proxy_ports)):
             yield (
                 f"the cluster can have no routes while service {spec.name} publishes port {ports[0].published}; to have "
                 f"the cluster serve HTTP and HTTPS, replace these ports with {suggest_route(declaration.name, ports)}"
             )
 
 
-def find_empty_volume_warnings(declaration: StackDeclaration, existing: Inventory) -> Iterator[str]:
+def find_empty_volume_warnings(declaration: StackDeclaration, inventory: Inventory) -> Iterator[str]:
     """Yield a warning for each new, empty volume whose data may be in an unused volume of a stack that is gone.
     The two volumes are matched by their Compose key.
 
     Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind. A name is weak evidence, so
     it counts only for a database, or if no node has recorded the mounts that `plan/losses/mounts.py` compares.
     """
-    with_data = [view for view in existing.volumes if view.volume.homes and view.made is None]
+    with_data = [view for view in inventory.volumes if view.volume.homes and view.made is None]
     stack_volumes = list_stack_volumes(declaration)
-    prefixes = tuple([f"{name}_" for name in existing.stack_names])
+    prefixes = tuple([f"{name}_" for name in inventory.stack_names])
     abandoned = [it for it in with_data if not it.services and not it.volume.name.startswith(prefixes)]
-    abandoned = [it for it in abandoned if it.volume.name not in existing.recorded_volumes]
+    abandoned = [it for it in abandoned if it.volume.name not in inventory.recorded_volumes]
     for name in sorted(set(stack_volumes) - {view.volume.name for view in with_data}):
         suffix = name.removeprefix(declaration.name)
         for other in abandoned:

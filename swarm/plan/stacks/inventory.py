@@ -177,11 +177,11 @@ def list_stack_volumes(declaration: StackDeclaration) -> list[str]:
     return sorted(name for name in names if name.startswith(f"{declaration.name}_"))
 
 
-def find_obsolete_services(declaration: StackDeclaration, existing: Inventory) -> list[Service]:
+def find_obsolete_services(declaration: StackDeclaration, inventory: Inventory) -> list[Service]:
     """Return the stack's services that the declaration no longer lists."""
     declared = {*(spec.name for spec in declaration.services), *declaration.left_out}
     return [
         service
-        for service in existing.services
+        for service in inventory.services
         if service.spec.labels.get(STACK_LABEL) == declaration.name and service.spec.name not in declared
     ]

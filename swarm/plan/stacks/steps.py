@@ -37,42 +37,42 @@ _Graph: TypeAlias = Mapping[str, Sequence[str]]
 
 
 def resolve_declaration(
-    declaration: StackDeclaration, existing: Inventory, restore: RestoreHiddenFields = lambda spec, service: spec
+    declaration: StackDeclaration, inventory: Inventory, restore: RestoreHiddenFields = lambda spec, service: spec
 ) -> StackDeclaration:
     """Return the declaration with each existing service's spec completed from the stored spec, and with one backup rule
     for each volume.
 
     Operational state stays as declared. It may change before the step is applied, so it is merged only then.
     """
-    stored = {service.spec.name: service for service in existing.services}
+    stored = {service.spec.name: service for service in inventory.services}
 
     def resolve(spec: ServiceSpec) -> ServiceSpec:
         service = stored.get(spec.name)
         if service is None:
-            return add_imported_volumes(spec, existing.imported_mounts.get(spec.name, ()))
+            return add_imported_volumes(spec, inventory.imported_mounts.get(spec.name, ()))
         if type(service.spec.mode) is not type(spec.mode):
             return keep_imported_settings(spec, service.spec)
-        merged = merge_with_stored_spec(service.spec, spec, existing.stale.get(spec.name, ()))
+        merged = merge_with_stored_spec(service.spec, spec, inventory.stale.get(spec.name, ()))
         return evolve(restore(merged, service), mode=spec.mode, schedule=spec.schedule)
 
     services = tuple(map(resolve, spread_access_rules(declaration).services))
-    return evolve(declaration, services=services, backups=expand_backup_rules(declaration, existing))
+    return evolve(declaration, services=services, backups=expand_backup_rules(declaration, inventory))
 
 
 def plan_steps(
-    declaration: StackDeclaration, existing: Inventory, *, prune: bool, is_restoring: bool = False
+    declaration: StackDeclaration, inventory: Inventory, *, prune: bool, is_restoring: bool = False
 ) -> tuple[ReleaseStep, ...]:
     """Return the steps for a declaration that `resolve_declaration` or a rollback has completed."""
-    obsolete = find_obsolete_services(declaration, existing) if prune else []
+    obsolete = find_obsolete_services(declaration, inventory) if prune else []
     handled = {spec.name for spec in declaration.services} | {service.spec.name for service in obsolete}
-    outsiders = {name: keys for name, keys in existing.stale.items() if name not in handled}
+    outsiders = {name: keys for name, keys in inventory.stale.items() if name not in handled}
     declared = {spec.name: spec for spec in declaration.services}
-    stored = {service.spec.name: service.spec for service in existing.services}
+    stored = {service.spec.name: service.spec for service in inventory.services}
     handovers = find_handovers({name: spec for name, spec in stored.items() if name in handled}, declared)
-    handovers += [handover for handover in existing.overdue_handovers if handover.old_writer in handled]
+    handovers += [handover for handover in inventory.overdue_handovers if handover.old_writer in handled]
     graph, recreated = _order_old_writers_first(declared, stored, handovers)
     # A service that is removed normally keeps serving until the end, unless its successor needs its port or its data.
-    urgent = _find_port_holders(declaration, existing, obsolete) | set(recreated)
+    urgent = _find_port_holders(declaration, inventory, obsolete) | set(recreated)
     early = urgent | {handover.old_writer for handover in handovers}
     reason = "not in the restored release" if is_restoring else "no longer in the file"
     reasons = {**{it.spec.name: reason for it in obsolete}, **dict.fromkeys(recreated, "to be created again")}
@@ -80,22 +80,22 @@ def plan_steps(
         ReleaseStep(StepVerb.REMOVE, "service", name, text, StepStage.SERVICES if name in early else StepStage.CLEANUP)
         for name, text in reasons.items()
     ]
-    backups = list(plan_backup_steps(declaration, existing))
+    backups = list(plan_backup_steps(declaration, inventory))
     steps = [
-        *_plan_resource_steps(declaration, existing, outsiders),
+        *_plan_resource_steps(declaration, inventory, outsiders),
         *(step for step in backups if step.stage is StepStage.RESOURCES),
         # `on_loss: copy` requires `x-at-most-one`, so it is turned off before services change, and on after they have.
-        *_plan_replication_steps(declaration, existing, StepStage.RESOURCES),
+        *_plan_replication_steps(declaration, inventory, StepStage.RESOURCES),
     ]
     steps += _plan_copy_steps(declaration, stored.values(), len(steps))
     steps += [step for step in removals if step.stage is StepStage.SERVICES]
-    remaining = evolve(existing, services=tuple(it for it in existing.services if it.spec.name not in recreated))
+    remaining = evolve(inventory, services=tuple(it for it in inventory.services if it.spec.name not in recreated))
     steps += _plan_service_steps(declaration, graph, remaining, len(steps), is_restoring)
     followers = set() if is_restoring else find_undeclared_followers(declared, stored) - handled
     return (
         *order_route_moves(order_removals(steps, handovers, urgent), declared, stored),
         *(ReleaseStep(StepVerb.PROPAGATE, "service", name) for name in sorted({*outsiders, *followers})),
-        *_plan_replication_steps(declaration, existing, StepStage.CLEANUP),
+        *_plan_replication_steps(declaration, inventory, StepStage.CLEANUP),
         *(step for step in (*backups, *removals) if step.stage is StepStage.CLEANUP),
     )
 
