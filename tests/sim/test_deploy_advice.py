@@ -37,13 +37,14 @@ def operate(commands: Callable[[Run], None]) -> None:
     assert run_world("1", story).violations == []
 
 
-def write_site(key="web", image="blog:1", volume="static", target="/static", **others) -> dict:
+def write_site(key="web", image="blog:1", volume="static", target="/static", media="", **others) -> dict:
+    targets = {volume: target} | ({"media": media} if media else {})
     services = {
-        key: {"image": image, "volumes": [f"{volume}:{target}"]},
+        key: {"image": image, "volumes": [f"{name}:{path}" for name, path in targets.items()]},
         "db": {"image": "store:1"},
         **others,
     }
-    return {"services": services, "volumes": {volume: None}}
+    return {"services": services, "volumes": dict.fromkeys(targets)}
 
 
 @pytest.mark.parametrize(
@@ -52,9 +53,12 @@ def write_site(key="web", image="blog:1", volume="static", target="/static", **o
         ({}, {}, True),
         ({}, {"image": "registry.test/team/blog:2", "cache": {"image": "cache:1"}}, True),
         ({}, {"target": "/static/"}, True),
-        ({}, {"key": "app"}, False),
-        ({}, {"target": "/srv/static"}, False),
-        ({"volume": "admin_static"}, {}, False),
+        ({}, {"key": "app"}, True),
+        ({}, {"key": "app", "target": "/static/"}, True),
+        ({}, {"target": "/srv/static"}, True),
+        ({}, {"key": "app", "target": "/srv/static"}, False),
+        ({"media": "/media"}, {"key": "app", "target": "/srv/static", "media": "/srv/media"}, True),
+        ({"key": "admin", "volume": "admin_static", "target": "/admin"}, {}, False),
     ],
     ids=str,
 )
@@ -64,7 +68,7 @@ def test_only_a_renamed_stack_is_pointed_to_the_old_volume(old: dict, new: dict,
         run("stack rm old --yes")
         for options in ("--plan", ""):
             text = run(f"new {options}", write_site(**new))
-            assert ("`name: old_" in text) == ("if stack new is the removed stack old" in text) == is_renamed
+            assert ("`name: old_" in text) == ("if it is another application" in text) == is_renamed
 
     operate(commands)
 

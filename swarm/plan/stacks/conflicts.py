@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from posixpath import normpath
 from typing import NamedTuple
 
 from swarm.model.ingress.suggestions import list_proxy_ports, suggest_route
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import make_network_key
 from swarm.model.stacks import StackDeclaration
+from swarm.model.volumes.inventory import DataMount
+from swarm.plan.losses.locations import get_mounts
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, list_stack_volumes
 from swarm.plan.stacks.jobs import find_awaited_names
 
@@ -138,21 +142,45 @@ def find_empty_volume_warnings(declaration: StackDeclaration, inventory: Invento
     """Yield a warning for each new, empty volume whose data may be in an unused volume of a stack that is gone.
     The two volumes are matched by their Compose key.
 
-    Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind. A name is weak evidence, so
-    it counts only for a database, or if no node has recorded the mounts that `plan/losses/mounts.py` compares.
+    Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind. Unrelated stacks also share keys
+    such as `static`, so a match is dropped if it is the only one with that stack and the volume had another use there.
     """
     with_data = [view for view in inventory.volumes if view.volume.homes and view.made is None]
     stack_volumes = list_stack_volumes(declaration)
     prefixes = tuple([f"{name}_" for name in inventory.stack_names])
     abandoned = [it for it in with_data if not it.services and not it.volume.name.startswith(prefixes)]
-    abandoned = [it for it in abandoned if it.volume.name not in inventory.recorded_volumes]
-    for name in sorted(set(stack_volumes) - {view.volume.name for view in with_data}):
-        suffix = name.removeprefix(declaration.name)
-        for other in abandoned:
-            if other.volume.name.endswith(suffix) and other.volume.name not in stack_volumes:
-                yield (
-                    f"volume {name} starts empty, but the unused volume {other.volume.name} has data on "
-                    f"{', '.join(other.homes)}. If the stack was renamed, "
-                    f"set `name: {other.volume.name}` on volume {suffix[1:]} in the Compose file; "
-                    "if it is another application, ignore this"
-                )
+    matches = [
+        (name, suffix, other)
+        for name in sorted(set(stack_volumes) - {view.volume.name for view in with_data})
+        for suffix in [name.removeprefix(declaration.name)]
+        for other in abandoned
+        if other.volume.name.endswith(suffix) and other.volume.name not in stack_volumes
+    ]
+    matches_by_stack = Counter(other.volume.name.removesuffix(suffix) for _, suffix, other in matches)
+    for name, suffix, other in matches:
+        is_only_match = matches_by_stack[other.volume.name.removesuffix(suffix)] == 1
+        if is_only_match and _had_another_use(inventory.past_mounts.get(other.volume.name, ()), declaration, name):
+            continue
+        yield (
+            f"volume {name} starts empty, but the unused volume {other.volume.name} has data on "
+            f"{', '.join(other.homes)}. If the stack was renamed, "
+            f"set `name: {other.volume.name}` on volume {suffix[1:]} in the Compose file; "
+            "if it is another application, ignore this"
+        )
+
+
+def _had_another_use(records: Sequence[DataMount], declaration: StackDeclaration, new_volume: str) -> bool:
+    """Return True if an old volume's recorded mounts share neither a service key nor a mount point with `new_volume`.
+
+    Return False if nothing is recorded, or if the old volume holds a database, which is always worth a warning.
+    """
+    if not records or any(record.is_database or record.holds_sqlite for record in records):
+        return False
+    old_keys = {record.service_name.removeprefix(f"{record.stack}_") for record in records}
+    old_targets = {record.target for record in records}
+    return not any(
+        spec.name.removeprefix(f"{declaration.name}_") in old_keys or normpath(mount.target) in old_targets
+        for spec in declaration.services
+        for mount in get_mounts(spec)
+        if mount.source == new_volume
+    )

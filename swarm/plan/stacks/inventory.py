@@ -6,7 +6,7 @@ list requests instead, so that both compute the same steps.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 
 from attrs import field
 
@@ -23,6 +23,7 @@ from swarm.model.states import ACTIVE_UPDATE_STATES, FileKind
 from swarm.model.store.route_checks import get_ingress_settings, get_proxy_ports
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, owns_name
+from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.requests.in_use import find_current_consumers
@@ -61,8 +62,8 @@ class Inventory:
     """The names of the services whose tasks fail their database check, if the release's author allows any data (`--yes`)."""
     stack_names: frozenset[str] = frozenset()
     """The names of the stacks that have services, if `volumes` are listed."""
-    recorded_volumes: frozenset[str] = frozenset()
-    """The unused volumes without a database whose mounts the nodes have recorded."""
+    past_mounts: Mapping[str, Sequence[DataMount]] = field(factory=dict)
+    """For each unused volume's name, the mounts that the nodes have recorded."""
 
 
 def read_inventory(
@@ -107,6 +108,7 @@ def read_inventory(
         yield
     missing = [spec for spec in declaration.services if view.get_service_by_name(spec.name) is None]
     volumes = list_volume_views(view) if has_volumes(declaration) else ()
+    unused = [it.volume.name for it in volumes if not it.services]
     return Inventory(
         tuple({service.id: service for service in (*members, *named)}.values()),
         tuple(filter(None, map(view.networks.get_by_name, network_names))),
@@ -120,15 +122,7 @@ def read_inventory(
         tuple(overdue),
         find_former_mounts(view, declaration.name, missing),
         stack_names=list_stack_names(view.services() if has_volumes(declaration) else ()),
-        recorded_volumes=_find_recorded_volumes(view, volumes),
-    )
-
-
-def _find_recorded_volumes(view: StoreView, volumes: Iterable[VolumeView]) -> frozenset[str]:
-    """Return the unused volumes whose mounts a node has recorded, and that hold no database."""
-    records = {it.volume.name: view.data_mounts.list_for_source(it.volume.name) for it in volumes if not it.services}
-    return frozenset(
-        name for name, found in records.items() if found and not any(it.is_database or it.holds_sqlite for it in found)
+        past_mounts={name: tuple(view.data_mounts.list_for_source(name)) for name in unused},
     )
 
 
