@@ -130,7 +130,10 @@ def test_connection_error_lists_unreachable_managers() -> None:
 async def test_refused_certificate_is_explained(server: Credentials, user: Credentials, text: str) -> None:
     async with listen(server) as listener:
         log_in(listener.address, credentials=user)
-        assert text in (await run_sync(get_connect_error)).text
+        error = await run_sync(get_connect_error)
+    assert text in error.text
+    if "login" in text:  # The user may be the only admin, and so has nobody to ask.
+        assert "`swarm user invite NAME` on a manager" in error.text
 
 
 async def test_manager_of_another_cluster_with_the_same_root_is_refused() -> None:

@@ -116,16 +116,17 @@ _TLS_ALERT_MESSAGES: Mapping[str, str] = {
     "HTTP_REQUEST": "the server does not speak TLS; check that swarm is listening on this port",
     "PROTOCOL_VERSION": "the server does not speak TLS 1.3; check that swarm is listening on this port",
 }
+_NEW_LOGIN_ADVICE = "`swarm user invite NAME` on a manager prints a new login command"
 _USER_TLS_ALERT_MESSAGES: Mapping[str, str] = {
     **_TLS_ALERT_MESSAGES,
-    "UNKNOWN_CA": "this login is no longer valid because the cluster's root certificate was replaced; ask an admin for a new "
-    "invitation",
-    "CERTIFICATE_EXPIRED": "this login has expired; ask an admin for a new invitation",
+    "UNKNOWN_CA": "this login is no longer valid because the cluster's root certificate was replaced; "
+    + _NEW_LOGIN_ADVICE,
+    "CERTIFICATE_EXPIRED": f"this login has expired; {_NEW_LOGIN_ADVICE}",
     "BAD_CERTIFICATE": "the server rejected this login; compare the clocks of both machines",
     "CERTIFICATE_UNKNOWN": "the server rejected this login; compare the clocks of both machines",
     "CERTIFICATE_REVOKED": "the server rejected this login",
 }
 _USER_UNKNOWN_SERVER_MESSAGE = (
     "this login does not trust the server's certificate: the cluster's root certificate was replaced, which invalidates "
-    "all logins, or the address belongs to another cluster now; ask an admin for a new invitation"
+    f"all logins, or the address belongs to another cluster now; {_NEW_LOGIN_ADVICE}"
 )
