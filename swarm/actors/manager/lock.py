@@ -15,11 +15,15 @@ from functools import partial
 import trio
 
 from swarm.actors.store.messages import Committed, WatchStore
+from swarm.ca.backup import BackupError
+from swarm.ca.unlock_key import format_unlock_key
 from swarm.model.changes import Kind
 from swarm.model.objects import ManagerLock
+from swarm.ports import threads
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir
+from swarm.ports.storage.upgrade_backup import encrypt_upgrade_backup, read_upgrade_backup_header
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
@@ -88,9 +92,19 @@ class DiskLock(Actor):
             vault.mark_data_key_rotated()
         if vault.needs_new_certificate:
             self._locked()
+        if lock.key and read_upgrade_backup_header(self._state.root):
+            await self._encrypt_upgrade_backup(format_unlock_key(lock.key))
         if vault.lock.generation != before.generation:
             log.info("this manager's disk is %s", "locked with a new key" if vault.lock.is_locked else "unlocked")
         return lock
+
+    async def _encrypt_upgrade_backup(self, unlock_key: str) -> None:
+        """Encrypt the backup of an upgrade that began without autolock. `swarm doctor` reports one that stays unencrypted."""
+        try:
+            if await threads.run_sync(encrypt_upgrade_backup, self._state.root, unlock_key):
+                log.info("the backup from before the upgrade is now encrypted, and its passphrase is the unlock key")
+        except (OSError, BackupError) as error:
+            log.warning("cannot encrypt the backup from before the upgrade: %s", error)
 
     async def _finish_data_key_rotation(self) -> None:
         """Finish a data key rotation by re-encrypting the Raft log with the newest data key, if older keys still exist.

@@ -5,13 +5,20 @@ from __future__ import annotations
 from swarm.commands.servers import program_steps
 from swarm.commands.servers.session import Step
 from swarm.commands.servers.unlocking import add_unlocking
-from swarm.ports.storage.paths import FINALIZING_FILE, HELD_VERSION_FILE, PROGRESS_FILE, ROOT_STATE_DIR, UNDONE_FILE
+from swarm.ports.storage.paths import (
+    FINALIZING_FILE,
+    HELD_VERSION_FILE,
+    PROGRESS_FILE,
+    ROOT_STATE_DIR,
+    UNDONE_FILE,
+    UPGRADE_BACKUP_PATH,
+)
 
 HOLD_PATH = str(ROOT_STATE_DIR / HELD_VERSION_FILE)
 MARK_PATH = str(ROOT_STATE_DIR / FINALIZING_FILE)
 UNDONE_PATH = str(ROOT_STATE_DIR / UNDONE_FILE)
 PROGRESS_PATH = str(ROOT_STATE_DIR / PROGRESS_FILE)
-BACKUP_PATH = "/var/backups/swarm/before-upgrade.backup"
+BACKUP_PATH = UPGRADE_BACKUP_PATH
 
 READ_TRACES = Step(
     "looking for an earlier upgrade",
@@ -45,6 +52,13 @@ fi
     timeout_s=700.0,
 )
 """Argument: the path. Input: the unlock key, if any. It encrypts the backup, which would otherwise defeat autolock."""
+READ_BACKUP = Step(
+    "fetching the backup",
+    '[ -e "$1" ] || exit 0; wc -c <"$1" && tail -c "+$2" "$1" | head -c "$3" | base64',
+    timeout_s=600.0,
+)
+"""Arguments: the path, the first byte from 1, and a length. Prints the file's size, and then that part in base64."""
+REMOVE_BACKUP = Step("deleting the backup", _REMOVE)
 
 ACTIVATE = add_unlocking(program_steps.ACTIVATE)
 REVERT = add_unlocking(program_steps.REVERT)

@@ -177,6 +177,10 @@ class MachineFacts:
     """Some of the addresses whose VXLAN packets the node has dropped recently, and would still drop."""
     outdated_programs: tuple[str, ...] = field(default=(), metadata=ungated("an older leader does not report them"))
     """The names of the node's programs that still run code that a package upgrade has replaced, apart from the proxy."""
+    has_plain_backup: bool = field(default=False, metadata=ungated("an older leader does not report it"))
+    """True if the host has the backup from before an upgrade, and it is not encrypted."""
+    has_leftover_backup: bool = field(default=False, metadata=ungated("an older leader does not report it"))
+    """True if the host has the backup from before an upgrade, although the node is not held."""
 
     @property
     def disk(self) -> DiskSpace:

@@ -11,6 +11,7 @@ from swarm.ca.certificates import CERTIFICATE_BACKDATE_S, Validity
 from swarm.ca.renewal import compute_renewal_time
 from swarm.classes import frozen
 from swarm.model.addresses.published_ports import USERSPACE_TUNNEL_PLUGIN
+from swarm.model.holds import FINALIZE_COMMAND
 from swarm.model.ids import Instant, NodeId
 from swarm.model.node_offers import iter_missing_features
 from swarm.model.node_versions import describe_pending_restart, make_version_key
@@ -26,7 +27,7 @@ from swarm.plan.conditions.phrases import (
     quote_for_shell,
     truncate_node_text,
 )
-from swarm.plan.doctor.facts import READY_STATE, Check, ExaminationFailure, Finding, TimedNodeFacts
+from swarm.plan.doctor.facts import READY_STATE, Check, ExaminationFailure, Finding, MachineFacts, TimedNodeFacts
 from swarm.plan.doctor.host_findings import check_host
 
 CLOCK_SKEW_MAX_S = 1.0
@@ -186,9 +187,20 @@ def _run_node_checks(examined_node: ExaminedNode, baseline: NodeBaseline) -> Ite
             "with its replacement"
         )
         yield examined_node.make_finding(Check.WATCHDOG, text, ENABLE_WATCHDOG_COMMAND, is_suggestion=True)
+    yield from _check_upgrade_backup(examined_node.name, machine, is_locked=baseline.is_locked)
     # A missing tool already explains the missing capabilities.
     if not any(finding.check == Check.PROGRAM and not finding.is_suggestion for finding in findings):
         yield from _check_capabilities(examined_node)
+
+
+def _check_upgrade_backup(node: str, machine: MachineFacts, *, is_locked: bool) -> Iterator[Finding]:
+    """Yield a finding for a backup that an upgrade has left behind, or that defeats autolock."""
+    defeats_autolock = is_locked and machine.has_plain_backup
+    if machine.has_leftover_backup or defeats_autolock:
+        text = "the backup from before an upgrade, which has the cluster's keys and secrets, is still in /var/backups/swarm"
+        text += "; it is not encrypted, which defeats autolock" if defeats_autolock else ""
+        text += ". Finalizing, even again, moves it to the workstation"
+        yield Finding(Check.BACKUP, text, FINALIZE_COMMAND, node, is_suggestion=not defeats_autolock)
 
 
 def _check_capabilities(examined_node: ExaminedNode) -> Iterator[Finding]:

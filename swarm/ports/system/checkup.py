@@ -21,6 +21,8 @@ from swarm.ports.network.overlay_filters import inspect_overlay_filters
 from swarm.ports.network.sockets import open_datagram_socket
 from swarm.ports.network.tools import find_tool
 from swarm.ports.storage import disk
+from swarm.ports.storage.paths import HELD_VERSION_FILE
+from swarm.ports.storage.upgrade_backup import read_upgrade_backup_header
 from swarm.ports.system.kernel_tables import (
     find_misconfigured_sysctls,
     has_routing_mesh_device,
@@ -51,6 +53,7 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
     with suppress(OSError):
         boot_id = disk.read_boot_id()
     open_overlay_ports, dropped_sources = inspect_overlay_filters()
+    backup = read_upgrade_backup_header(directory)
     return MachineFacts(
         boot_id=boot_id,
         pid=os.getpid(),
@@ -73,6 +76,8 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         open_overlay_ports=open_overlay_ports,
         dropped_sources=dropped_sources,
         outdated_programs=list_outdated_programs(),
+        has_plain_backup=backup is not None and not backup.sealed,
+        has_leftover_backup=backup is not None and not (directory / HELD_VERSION_FILE).exists(),
         has_watchdog=_has_watchdog(),
         load=os.getloadavg()[0] / (os.cpu_count() or 1),
         installed_version=read_installed_version(Path(swarm.__file__)),
