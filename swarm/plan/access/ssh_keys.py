@@ -100,5 +100,5 @@ def find_sshd_problem(settings: str) -> SshAccountProblem | None:
     lines = " ".join(f"'  {name} {value}'" for name, value in needed.items())
     return SshAccountProblem(
         f"sshd refuses the account {LOGIN_ACCOUNT} because of its {' and '.join(needed)}",
-        f"printf '%s\\n' 'Match User {LOGIN_ACCOUNT}' {lines} >>{_SSHD_DROP_IN} && sshd -t && systemctl reload ssh",
+        f"printf '%s\\n' 'Match User {LOGIN_ACCOUNT}' {lines} >>{_SSHD_DROP_IN} && sshd -t && systemctl restart ssh",
     )

@@ -58,7 +58,7 @@ def check_remedy_for_sshd(lab: SshLab) -> None:
     (finding,) = [finding for finding in findings if "SSH" in finding["text"]]
     assert finding["node"] == "m2"
     lab["m2"].run(finding["remedy"])
-    wait_until(lambda: "key works" in attempt(lab, "ssh swarm-login@m2").stderr, "sshd has reloaded", WAIT_S)
+    wait_until(lambda: "key works" in attempt(lab, "ssh swarm-login@m2").stderr, "sshd has restarted", WAIT_S)
     run(lab, "ssh root@m2 true")
     check_refused(lab, "ssh admin@m2 true", "Permission denied")
     assert "SSH" not in lab.swarm("doctor").stdout
