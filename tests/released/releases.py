@@ -7,6 +7,7 @@ from pathlib import Path
 
 from attrs import frozen
 
+from swarm.model.features import VERSION
 from swarm.model.holds import OLDEST_HELD_VERSION
 
 ROOT = Path(__file__).parents[2]
@@ -53,3 +54,5 @@ RELEASES = [
 """All releases, oldest first."""
 HELD_RELEASE = next(release for release in RELEASES if release.protocol == OLDEST_HELD_VERSION)
 """The oldest release to which a held upgrade can be undone."""
+LAST_RELEASE = next(release for release in reversed(RELEASES) if release.protocol < VERSION)
+"""The newest release with an older protocol, from which most clusters are upgraded."""

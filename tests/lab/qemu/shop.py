@@ -19,7 +19,7 @@ from tests.lab.packages import build_package
 from tests.lab.qemu.machine import TIMEOUT_S, Server, open_server
 from tests.lab.servers import SshLab, open_servers
 from tests.lab.traffic import Browser, run_traffic
-from tests.released.releases import HELD_RELEASE
+from tests.released.releases import LAST_RELEASE
 
 HERE = Path(__file__).parent
 FOLDER = "/srv/shop"
@@ -51,7 +51,7 @@ class Shop:
 
     def set_up(self, *, is_released: bool) -> None:
         """Boot the server, set it up over SSH with the old release or the checkout, deploy the stack, and start writing."""
-        package = build_package(HELD_RELEASE.commit) if is_released else self.package
+        package = build_package(LAST_RELEASE.commit) if is_released else self.package
         (self.lab.home / ".ssh/config").write_text("".join(f"{option}\n" for option in self.server.ssh_options))
         self.lab.open_port()
         self.log("booting")

@@ -17,7 +17,7 @@ from tests.lab.qemu.shop import FOLDER, Shop
 from tests.lab.servers import CLIENT_NEEDS
 from tests.lab.ssh.release import needs_release
 from tests.lab.trees import Tree, build_tree
-from tests.released.releases import HELD_RELEASE
+from tests.released.releases import LAST_RELEASE
 
 pytestmark = [
     pytest.mark.lab,
@@ -53,9 +53,9 @@ def test_upgrade_restarts_no_task(released_shop: Shop) -> None:
     shop = released_shop
     tasks = _list_lasting_tasks(shop, except_service="shop_db")
     for flags, protocols in (
-        ((), (HELD_RELEASE.protocol, VERSION)),
-        (("--undo",), (HELD_RELEASE.protocol, HELD_RELEASE.protocol)),
-        ((f"--package={shop.package}",), (HELD_RELEASE.protocol, VERSION)),
+        ((), (LAST_RELEASE.protocol, VERSION)),
+        (("--undo",), (LAST_RELEASE.protocol, LAST_RELEASE.protocol)),
+        ((f"--package={shop.package}",), (LAST_RELEASE.protocol, VERSION)),
         (("--finalize", "--yes"), (VERSION, VERSION)),
     ):
         daemon = _get_daemon_pid(shop)

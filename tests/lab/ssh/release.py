@@ -7,14 +7,14 @@ import pytest
 from swarm.testing.daemons import wait_until
 from tests.lab.machines import START_S, Node
 from tests.lab.packages import BUILD_NEEDS, build_package
-from tests.released.releases import HELD_RELEASE
+from tests.released.releases import HELD_RELEASE, Release
 
 needs_release = pytest.mark.needs("git", *BUILD_NEEDS, probe=HELD_RELEASE.probe_history)
 
 
-def form_released_cluster(first: Node, *others: Node) -> None:
+def form_released_cluster(first: Node, *others: Node, release: Release = HELD_RELEASE) -> None:
     """Install the release's Debian package and form a cluster of managers by hand, as that release's manual says."""
-    package = build_package(HELD_RELEASE.commit).read_bytes()
+    package = build_package(release.commit).read_bytes()
     for server in (first, *others):
         server.run("cat >/released.deb && dpkg --install /released.deb", stdin=package)
         options = f"--advertise {server.address}:4242 --detach"

@@ -1,4 +1,4 @@
-"""Upgrades a cluster of the old release under load, uses it, takes it back, upgrades it again and finalizes.
+"""Upgrades a cluster of an earlier release under load, uses it, takes it back, upgrades it again and finalizes.
 
 Three customers keep placing orders: over HTTPS on new connections, on kept connections, and through a published port. The
 test fails if an order fails, if a confirmed row is missing, or if the replacement of a program restarts any task.
@@ -17,7 +17,7 @@ from tests.lab.packages import build_package
 from tests.lab.servers import CLIENT_NEEDS, SshLab
 from tests.lab.ssh.handover.shop import SERVERS, Shop
 from tests.lab.ssh.release import needs_release
-from tests.released.releases import HELD_RELEASE
+from tests.released.releases import HELD_RELEASE, LAST_RELEASE, Release
 
 pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS), needs_release, pytest.mark.alone, pytest.mark.soak]
 
@@ -69,16 +69,17 @@ def use_old_release(shop: Shop, backed_up: list[Order]) -> None:
         shop.swarm("volume backup shop_pgdata")
 
 
-def test_handover_disturbs_no_order_or_task(lab: SshLab) -> None:
+@pytest.mark.parametrize("release", [LAST_RELEASE, HELD_RELEASE], ids=lambda release: release.commit)
+def test_handover_disturbs_no_order_or_task(lab: SshLab, release: Release) -> None:
     package, shop = build_package(), Shop(lab)
-    shop.install()
+    shop.install(release)
     shop.open()
     with shop.serve_customers():
-        upgrade(shop, HELD_RELEASE.protocol)
+        upgrade(shop, release.protocol)
         backed_up = use_held_cluster(shop)
-        upgrade(shop, HELD_RELEASE.protocol, "--undo")
+        upgrade(shop, release.protocol, "--undo")
         use_old_release(shop, backed_up)
-        upgrade(shop, HELD_RELEASE.protocol, "--package", str(package))
+        upgrade(shop, release.protocol, "--package", str(package))
         upgrade(shop, VERSION, "--finalize")
         with shop.quiet_step("deploying the same files after the upgrade"):
             shop.deploy("shop", 3)

@@ -20,6 +20,7 @@ from tests.lab.ssh.handover.customers import Customers
 from tests.lab.ssh.release import form_released_cluster
 from tests.lab.traffic import run_traffic
 from tests.lab.trees import Tree
+from tests.released.releases import Release
 
 SERVERS = ("m1", "m2", "m3")
 HOST = "shop.example.com"
@@ -51,12 +52,12 @@ class Shop:
         self.log(f"m1# swarm {line}")
         return self.lab["m1"].run(f"cd /mnt/shared && VERSION={version} swarm {line}")
 
-    def install(self) -> None:
+    def install(self, release: Release) -> None:
         """Boot the servers, and form a cluster of three managers."""
         images = build_images()
         for name in SERVERS:
             self.lab.add(name, Tree.PREPARED).load_images(*images)
-        form_released_cluster(*self.lab.machines.values())
+        form_released_cluster(*self.lab.machines.values(), release=release)
 
     def open(self) -> None:
         """Deploy the shop, and one plain process with a lease on each server."""
