@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from attrs import evolve, field
 
 from swarm.classes import frozen
-from swarm.model.addresses.host_port import split_address
+from swarm.model.addresses.host_port import is_loopback, split_address
 from swarm.model.ssh import SSH_SCHEME, Destination, parse_destination
 from swarm.model.text.quote import quote_input
 
@@ -103,7 +103,9 @@ def list_manager_servers(record: SshRecord, managers: Mapping[str, str]) -> list
     Only if it knows none, return the managers' advertised hosts, which are often private addresses.
     """
     others = {server for node, server in record.nodes.items() if node not in managers}
-    known = [*(address.destination for address in record.routes), *record.nodes.values()]
+    # A server from which the login connects to another host is only a jump host.
+    known = [it.destination for it in record.routes if is_loopback(split_address(it.manager)[0])]
+    known += record.nodes.values()
     servers = [server for server in dict.fromkeys(known) if server not in others]
     hosts = sorted(address.rpartition(":")[0].strip("[]") for address in managers.values())
     return servers or [Destination(host) for host in hosts if host]

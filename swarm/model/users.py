@@ -92,7 +92,7 @@ class SshKey:
 
 @frozen
 class SshAccountProblem:
-    """The reason why the users' SSH keys do not work on a manager."""
+    """The reason why a manager does not accept exactly the users' SSH keys."""
 
     text: str
     remedy: str = ""

@@ -47,8 +47,8 @@ def revoke_credentials(user: User, now: Instant) -> User:
 
 
 def revoke_logins(user: User, now: Instant) -> User:
-    """Return the user with all credentials revoked, and marked as needing a new invitation."""
-    return require_invitation(revoke_credentials(user, now), now)
+    """Return the user with all credentials and SSH keys revoked, and marked as needing a new invitation."""
+    return require_invitation(revoke_credentials(evolve(user, ssh_keys=()), now), now)
 
 
 def drop_credentials(user: User) -> User:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import os
 import pwd
+import re
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,7 +24,7 @@ import trio
 from swarm.model.ssh import LOGIN_ACCOUNT
 from swarm.model.ssh_keys import compute_fingerprint
 from swarm.model.users import SshAccountProblem, SshKey
-from swarm.plan.access.ssh_keys import AUTHORIZED_KEYS_FILE, find_sshd_problem
+from swarm.plan.access.ssh_keys import AUTHORIZED_KEYS_FILE, SSHD_CONFIG, find_sshd_problem
 from swarm.ports.network.tools import LinkError, find_tool, start_tool
 from swarm.ports.ssh_relay import render_login_shell
 from swarm.ports.storage import disk
@@ -85,6 +86,9 @@ class SystemSshAccount:
             _update_file(self._shell_path, render_login_shell(bash, self._keys_path, host, port), 0o755)
             _update_file(self._keys_path, "".join(f"{line}\n" for line in lines), 0o644)
         except OSError as error:
+            # Deleting needs no space, and frees some for the next attempt.
+            if not {*self._read_lines()} <= {*lines}:
+                self.remove_keys()
             raise SshAccountError(f"cannot write to {self._home}: {error.strerror}", "df -h /etc") from None
 
     def remove_keys(self) -> None:
@@ -99,18 +103,23 @@ class SystemSshAccount:
     async def check_server(self) -> SshAccountProblem | None:
         if find_tool("sshd") is None:
             return SshAccountProblem("this manager has no SSH server", "apt-get install openssh-server")
-        with suppress(SshAccountError):  # `sshd -T` also fails while a socket-activated server is idle.
-            return find_sshd_problem(await _run("sshd", "-T", "-C", f"user={LOGIN_ACCOUNT},host=localhost,addr=::1"))
+        with suppress(SshAccountError, OSError):  # `sshd -T` also fails while a socket-activated server is idle.
+            settings = await _run("sshd", "-T", "-C", f"user={LOGIN_ACCOUNT},host=localhost,addr=::1")
+            include = re.search(rb"(?im)^\s*Include\s.*sshd_config\.d/\*", disk.read_bytes(SSHD_CONFIG))
+            return find_sshd_problem(settings, has_drop_ins=include is not None)
         return None
 
     def _read_owner(self) -> str:
         """Return the state directory of the node that wrote the keys, or "" if there is none."""
         try:
-            return str(
-                json.loads(disk.read_bytes(self._keys_path).decode().splitlines()[0].removeprefix(_OWNER_PREFIX))
-            )
-        except (OSError, ValueError, IndexError):
+            return str(json.loads(self._read_lines()[0].removeprefix(_OWNER_PREFIX)))
+        except (ValueError, IndexError):
             return ""
+
+    def _read_lines(self) -> list[str]:
+        with suppress(OSError):
+            return disk.read_bytes(self._keys_path).decode(errors="replace").splitlines()
+        return []
 
     async def _create_account(self) -> None:
         try:

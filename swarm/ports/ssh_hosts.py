@@ -24,7 +24,7 @@ async def find_ssh_host(destination: Destination) -> str:
     with trio.move_on_after(LOOKUP_TIMEOUT_S):
         settings = await _read_settings(destination)
         host = settings.get("hostname", "")
-        if "proxyjump" in settings or "proxycommand" in settings:
+        if _has_proxy(settings):
             with suppress(ValueError):
                 return str(ip_address(host))
         elif host:
@@ -32,13 +32,17 @@ async def find_ssh_host(destination: Destination) -> str:
     return ""
 
 
-async def resolve_alias(destination: Destination) -> Destination:
-    """Return the host and port that the user's SSH configuration gives a destination, for use on another machine."""
+async def resolve_alias(destination: Destination) -> tuple[Destination, bool]:
+    """Return the host and port that the user's SSH configuration gives a destination, and whether it sets a proxy."""
     with trio.move_on_after(LOOKUP_TIMEOUT_S), suppress(OSError, KeyError, ValueError):
         settings = await _read_settings(destination)
         host, port = parse_destination(settings["hostname"]).host, int(settings["port"])
-        return Destination(host, destination.user, 0 if port == SSH_PORT else port)
-    return destination
+        return Destination(host, destination.user, 0 if port == SSH_PORT else port), _has_proxy(settings)
+    return destination, False
+
+
+def _has_proxy(settings: dict[str, str]) -> bool:
+    return "proxyjump" in settings or "proxycommand" in settings
 
 
 async def _read_settings(destination: Destination) -> dict[str, str]:

@@ -65,8 +65,8 @@ def _suggest_remedy(destination: Destination, problem: str) -> str:
         remedy = f"make `{login} bash -c true` succeed, and run the command again"
     elif "Permission denied" in problem or REVOKED_TEXT in problem:
         remedy = (
-            f"`{login} -v` shows which keys you offer; an admin adds yours with `swarm user invite NAME --ssh-key FILE`, "
-            "and checks the managers with `swarm doctor`"
+            f"`{login} -v` shows which keys you offer; an admin can add yours, and print a login command for the current "
+            "managers, with `swarm user invite NAME --ssh-key FILE`"
         )
     else:
         remedy = f"make `{login}` say that your key works, and run the command again"

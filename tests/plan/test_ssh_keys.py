@@ -12,7 +12,7 @@ from swarm.model.errors import SwarmError
 from swarm.model.ssh import Destination
 from swarm.model.ssh_keys import compute_fingerprint, parse_ssh_key, parse_ssh_keys
 from swarm.model.ssh_routes import SshRecord, SshRoute, list_manager_servers
-from swarm.model.users import AccessToken, LoginRecord, SshKey, User
+from swarm.model.users import SshKey, User
 from swarm.plan.access.ssh_keys import (
     KEYS_MAX,
     KEYS_PER_USER_MAX,
@@ -21,7 +21,6 @@ from swarm.plan.access.ssh_keys import (
     find_sshd_problem,
     list_accepted_keys,
 )
-from swarm.plan.user_logins import require_invitation, revoke_logins
 from tests.ssh_keys import make_ssh_key
 
 A, B = make_ssh_key(1), make_ssh_key(2)
@@ -112,31 +111,25 @@ def test_lost_and_shared_keys_are_named():
     assert not list(describe_key_changes([ANNA, evolve(ANNA, name="twin")], ANNA))
 
 
-def test_keys_are_suspended_only_while_the_user_has_no_way_to_log_in():
-    restored = revoke_logins(ANNA, 100.0)
-    assert list_accepted_keys([ANNA]) == (A,) and list_accepted_keys([restored]) == ()
-    invited, with_token = evolve(restored, token="x"), evolve(restored, access_tokens=(AccessToken("i", "d", 200.0),))
-    rotating = require_invitation(evolve(ANNA, logins=(LoginRecord("i", 200.0, 1.0),)), 100.0)
-    assert [list_accepted_keys([user]) for user in (invited, with_token, rotating)] == [(A,)] * 3
-
-
 @pytest.mark.parametrize(
     "settings",
     [
         "",
         "authorizedkeysfile .ssh/authorized_keys .ssh/authorized_keys2\nforcecommand none\nauthenticationmethods any",
         "allowusers root\nallowusers swarm-*@192.0.2.0/24\nauthorizedkeysfile %h/.ssh/authorized_keys",
-        "authenticationmethods password,publickey publickey",
+        "authenticationmethods password,publickey publickey\ndenyusers guest *@192.0.2.1",
     ],
 )
 def test_settings_that_admit_the_account_are_no_problem(settings):
-    assert find_sshd_problem(settings) is None
+    assert find_sshd_problem(settings, has_drop_ins=True) is None
 
 
 @pytest.mark.parametrize(
     ("settings", "line"),
     [
         ("allowusers root\nallowusers deploy", "AllowUsers swarm-login"),
+        ("denyusers guest swarm-*", "DenyUsers nobody"),
+        ("denygroups swarm-login", "DenyGroups nogroup"),
         ("allowgroups sudo", "AllowGroups swarm-login"),
         ("authorizedkeysfile /etc/ssh/keys/%u", "AuthorizedKeysFile .ssh/authorized_keys"),
         ("authenticationmethods publickey,keyboard-interactive", "AuthenticationMethods publickey"),
@@ -145,7 +138,8 @@ def test_settings_that_admit_the_account_are_no_problem(settings):
     ],
 )
 def test_setting_that_excludes_the_account_has_a_remedy_for_it_alone(settings, line):
-    assert f"'Match User swarm-login' '  {line}' " in find_sshd_problem(settings).remedy
+    assert f"'Match User swarm-login' '  {line}' " in find_sshd_problem(settings, has_drop_ins=True).remedy
+    assert ">>/etc/ssh/sshd_config " in find_sshd_problem(settings, has_drop_ins=False).remedy
 
 
 def test_invitation_names_the_managers_servers_and_private_addresses_only_if_it_must():
@@ -153,4 +147,6 @@ def test_invitation_names_the_managers_servers_and_private_addresses_only_if_it_
     managers = {"1": "10.0.0.1:4242", "2": "[fd00::2]:4242", "3": ""}
     record = SshRecord(tuple(map(SshRoute, (worker, other, two))), {"1": one, "2": two, "9": worker})
     assert list_manager_servers(record, managers) == [other, two, one]
+    through_bastion = SshRecord((SshRoute(other, "10.0.0.1:4242"), SshRoute(one, "10.0.0.1:4300")), {"1": one})
+    assert list_manager_servers(through_bastion, managers) == [one]
     assert list_manager_servers(SshRecord(), managers) == [Destination("10.0.0.1"), Destination("fd00::2")]

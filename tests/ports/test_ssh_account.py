@@ -89,6 +89,18 @@ async def test_removed_key_gets_no_further_session_on_its_open_connection(home):
     assert run_session(home, B) == (b"", b"this key no longer has access\n", 1)
 
 
+async def test_full_disk_keeps_no_removed_key_and_costs_no_other_key_needlessly(home):
+    account = make_account(home, "node")
+    await account.install_keys([A], "127.0.0.1", 1)
+    (home / ".ssh/authorized_keys.new").mkdir()  # Like a full disk, this makes every rewrite fail.
+    with pytest.raises(SshAccountError, match="cannot write"):
+        await account.install_keys([A, B], "127.0.0.1", 1)
+    assert read_keys(home)[0].endswith(A)
+    with pytest.raises(SshAccountError, match="cannot write"):
+        await account.install_keys([B], "127.0.0.1", 1)
+    assert not (home / ".ssh/authorized_keys").exists()
+
+
 async def test_second_node_on_the_host_leaves_the_keys_alone_until_the_first_is_gone(home):
     first, second = make_account(home, "first"), make_account(home, "second")
     await first.install_keys([A], "127.0.0.1", 1)

@@ -61,6 +61,24 @@ def test_keys_are_on_exactly_the_managers() -> None:
     assert_no_violations("1", follow_roles)
 
 
+async def restart_without_quorum(world: World) -> None:
+    await world.boot(managers=3, workers=0)
+    await write_user(world, WriteUser("anna", ssh_keys=(A,)))
+    await write_user(world, WriteUser("anna", is_new=False, ssh_keys=(B,), removes_ssh_keys=True))
+    for name in ("m2", "m1", "m3"):
+        await world.crash(name)
+    world.start("m2")
+    await trio.sleep(20)
+    assert read_keys(world)["m2"] == {B}
+    world.start("m1")
+    world.start("m3")
+    await world.converge(within_s=90)
+
+
+def test_manager_that_starts_with_an_outdated_state_leaves_its_keys_alone() -> None:
+    assert_no_violations("1", restart_without_quorum)
+
+
 async def change_keys(world: World) -> None:
     await world.boot(managers=1, workers=0)
     deployer = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
@@ -99,11 +117,11 @@ async def restore_removed_user(world: World) -> None:
     world.start("m1")
     await world.converge(within_s=30, stays_s=1)
     assert read_keys(world) == {}
-    await write_user(world, WriteUser("anna", is_new=False))
-    assert read_keys(world) == {"m1": {A}}
+    await write_user(world, WriteUser("anna", is_new=False, ssh_keys=(B,)))
+    assert read_keys(world) == {"m1": {B}}, "her former key may have been stolen since the backup"
 
 
-def test_restore_does_not_bring_back_a_removed_users_key() -> None:
+def test_restore_brings_back_no_key() -> None:
     assert_no_violations("1", restore_removed_user)
 
 
@@ -125,6 +143,9 @@ async def report_problems(world: World) -> None:
     m2.write_error = ""
     await trio.sleep(61)
     assert read_keys(world)["m2"] == {A}
+    m2.write_error = "the disk is read-only"
+    await world.ask("m1", RemoveUsers(("anna",)), to="people")
+    assert await examine() == [("m2", True)], "the last key is still there"
 
 
 def test_problems_are_reported_and_writes_are_retried() -> None:

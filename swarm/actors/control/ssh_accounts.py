@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 import trio
 
 from swarm.actors.context import ManagerContext
@@ -15,7 +17,9 @@ from swarm.wire.messages.users import SSH_ACCOUNT_ACTOR_NAME, CheckSshAccount, S
 CHECK_TIMEOUT_S = 10.0
 
 
-async def check_ssh_accounts(manager: ManagerContext) -> tuple[SshAccountView, ...]:
+async def check_ssh_accounts(
+    manager: ManagerContext, skipped_ids: Container[NodeId] = ()
+) -> tuple[SshAccountView, ...]:
     """Have each manager install the current keys, and return the results, sorted by the managers' names."""
     results: list[SshAccountView] = []
 
@@ -35,5 +39,6 @@ async def check_ssh_accounts(manager: ManagerContext) -> tuple[SshAccountView, .
 
     async with trio.open_nursery() as nursery:
         for node_id in sorted(map_manager_addresses(manager.view().nodes())):
-            nursery.start_soon(check, node_id)
+            if node_id not in skipped_ids:
+                nursery.start_soon(check, node_id)
     return tuple(sorted(results, key=lambda result: result.node))

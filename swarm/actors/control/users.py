@@ -130,7 +130,10 @@ class UsersApi(OperatorApiActor):
             if not request.is_new:
                 warnings += tuple(describe_lost_settings(require_user(cluster.people, user.name), user))
             address = self._manager.get_advertise_address()
-            return group, lambda after: Invitation(describe_user(after, user, now), token, address, warnings)
+            changes_keys = user.ssh_keys != next((it.ssh_keys for it in cluster.people if it.name == user.name), ())
+            return group, lambda after: Invitation(
+                describe_user(after, user, now), token, address, warnings, changes_keys
+            )
 
         self._serve_write(turn, decide)
 

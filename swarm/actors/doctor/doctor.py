@@ -34,13 +34,12 @@ from swarm.actors.store.messages import ProposeChanges
 from swarm.classes import frozen
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import VXLAN_PORT
-from swarm.model.features import VERSION
+from swarm.model.features import VERSION, Feature
 from swarm.model.ids import Instant, NodeId, NodeNumber, ServiceId
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.access.ssh_keys import list_accepted_keys
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, LOG_COMMAND
 from swarm.plan.doctor.address_findings import explain_missing_addresses
 from swarm.plan.doctor.causes import link_findings
@@ -138,8 +137,9 @@ class Doctor(OperatorApiActor):
             if isinstance(it.answer, TimedNodeFacts):
                 findings += check_prunable_volumes(view, it.node.id, it.answer.facts.prunable_volumes)
         findings += check_restic(view, examined)
-        if list_accepted_keys(require_cluster(view).people):
-            accounts = await check_ssh_accounts(self._manager)
+        if view.versions.supports(Feature.SSH_KEYS):
+            silent_ids = {it.node.id for it in examined if not isinstance(it.answer, TimedNodeFacts)}
+            accounts = await check_ssh_accounts(self._manager, silent_ids)
             findings += check_ssh_access({it.node: it.problem for it in accounts if it.has_answered})
         findings = [*explain_missing_addresses(findings, examined), *check_network_mtus(view, examined)]
         findings = link_findings(view, findings, examined, self._clock.now())

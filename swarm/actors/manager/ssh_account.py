@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 
 import trio
@@ -19,6 +20,7 @@ from swarm.model.users import SshAccountProblem
 from swarm.plan.access.ssh_keys import list_accepted_keys
 from swarm.ports.ssh_account import SshAccount, SshAccountError
 from swarm.runtime.actor import Actor, handles
+from swarm.runtime.errors import SwarmError
 from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
 from swarm.runtime.turn import Turn
 from swarm.wire.addresses import get_local_address, split_address
@@ -42,12 +44,35 @@ class SshAccountKeeper(Actor):
         self._installed: Sequence[str] | None = None
         """The keys that the account is known to have, or None if they are unknown."""
         self._problem: SshAccountProblem | None = None
+        self._is_store_current = False
+        """Whether the store has caught up since the start. Until then, the account may have newer keys than the store."""
         complain = partial(log.error, "could not update the users' SSH keys, will retry: %s")
         retry = ReconcileRetryPolicy(SshAccountError, RETRY_DELAY_S, RETRY_DELAY_MAX_S, manager.entropy.uniform)
         self._reconciler = Reconciler(self, self._plan_operation, self._record_outcome, complain, retry)
 
     async def on_start(self) -> None:
         self.keep_subscribed(self._manager.store, STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW)
+        self.job(self._wait_for_quorum)
+
+    async def _wait_for_quorum(self) -> None:
+        while True:
+            with suppress(SwarmError):
+                return await self._catch_up()
+            await trio.sleep(RETRY_DELAY_S)
+
+    async def _catch_up(self) -> None:
+        """Wait until the store is current, and until the keys have been installed again or that has failed."""
+        triggered = trio.Event()
+
+        def reinstall() -> None:
+            self._is_store_current, self._installed = True, None
+            self._reconciler.trigger()
+            triggered.set()
+
+        await self._manager.store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
+        await self.call_in_turn(reinstall)
+        await triggered.wait()
+        await self._reconciler.wait_until_attempted()
 
     @handles(Committed)
     def handle_committed(self, _committed: Committed, _turn: Turn[None]) -> None:
@@ -56,27 +81,19 @@ class SshAccountKeeper(Actor):
     @handles(CheckSshAccount)
     def check(self, _request: CheckSshAccount, turn: Turn[SshAccountProblem | None]) -> None:
         """Install the latest keys again, in case somebody has changed the account, and report any problem."""
-        triggered = trio.Event()
-
-        def reinstall() -> None:
-            self._installed = None
-            self._reconciler.trigger()
-            triggered.set()
 
         async def find_problem() -> SshAccountProblem | None:
-            await self._manager.store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
-            await self.call_in_turn(reinstall)
-            await triggered.wait()
-            await self._reconciler.wait_until_attempted()
-            return self._problem or await self._account.check_server()
+            await self._catch_up()
+            return await self._account.check_server() if self._installed else self._problem
 
         self.answer_in_job(turn, find_problem)
 
     def _plan_operation(self) -> Operation[Sequence[str]] | None:
         cluster = self._manager.view().cluster
-        if cluster is None or (keys := list_accepted_keys(cluster.people)) == self._installed:
+        if cluster is None or not self._is_store_current:
             return None
-        return partial(self._install, keys)
+        keys = list_accepted_keys(cluster.people)
+        return None if keys == self._installed else partial(self._install, keys)
 
     async def _install(self, keys: Sequence[str]) -> Sequence[str]:
         if keys:

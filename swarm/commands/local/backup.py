@@ -190,7 +190,7 @@ def describe_revoked_logins(users: Sequence[User]) -> str:
     what to do about their revoked logins.
     """
     lines = [
-        "all logins and invitations are revoked; these users are restored with their permissions as of the backup:"
+        "all logins, invitations and SSH keys are revoked; these users are restored with their permissions as of the backup:"
     ]
     for user in users:
         stacks = f" of {', '.join(user.stacks)}" if user.stacks else ""

@@ -40,7 +40,7 @@ def read_ssh_keys(values: Sequence[str]) -> tuple[str, ...]:
 
 
 def wait_for_keys(context: Context) -> None:
-    """Wait until the managers have installed the users' keys, and warn of each manager on which they do not work."""
+    """Wait until the managers have installed the users' keys, and warn of each manager that has a problem."""
     try:
         accounts = context.ask_or_raise(CheckSshAccounts(), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:  # The user has been written, and the invitation must still be printed.
@@ -49,9 +49,11 @@ def wait_for_keys(context: Context) -> None:
     for account in accounts:
         if account.problem is not None:
             remedy = f"; run this there as root: {account.problem.remedy}" if account.problem.remedy else ""
-            output.warn([f"SSH keys do not work on {account.node}: {account.problem.text}{remedy}"])
+            output.warn(
+                [f"SSH access to {account.node} does not match the users' keys: {account.problem.text}{remedy}"]
+            )
         elif not account.has_answered:
-            output.note(f"note: {account.node} did not answer, and gets the SSH keys when it returns")
+            output.note(f"note: {account.node} did not answer, and updates its SSH keys when it returns")
 
 
 def find_account_addresses(context: Context) -> str:
@@ -62,7 +64,9 @@ def find_account_addresses(context: Context) -> str:
     except SwarmError:
         return ""
     servers = list_manager_servers(record, {str(member.node_id): member.address for member in status.members})
-    resolved = [trio.run(resolve_alias, server) for server in servers]
+    resolved = dict(trio.run(resolve_alias, server) for server in servers)
+    if proxied := [server.host for server, has_proxy in resolved.items() if has_proxy]:
+        output.note(f"note: you reach {', '.join(proxied)} through a jump host or proxy, which this user may need too")
     return ",".join(dict.fromkeys(f"{SSH_SCHEME}{Destination(it.host, LOGIN_ACCOUNT, it.port)}" for it in resolved))
 
 

@@ -119,7 +119,7 @@ def update(
 def _write_user(context: Context, request: WriteUser, ssh_keys: Sequence[str] | None) -> Invitation:
     invitation = context.ask(evolve(request, ssh_keys=ssh_access.read_ssh_keys(ssh_keys or ())))
     output.warn(invitation.warnings)
-    if invitation.person.ssh_keys and (ssh_keys or request.invites):
+    if invitation.has_changed_ssh_keys or (invitation.person.ssh_keys and request.invites):
         ssh_access.wait_for_keys(context)
     return invitation
 
@@ -143,8 +143,8 @@ def create_token(context: Context, name: str, expires: str, description: str) ->
         own_addresses, managers = ",".join(load_ssh_routes(context.socket)), ",".join(created.managers)
         addresses = ssh_access.find_account_addresses(context) if created.has_ssh_keys else own_addresses
         output.note(f"to use it, set SWARM_TOKEN to the token and SWARM_ADDRESS to {addresses or managers}")
-        if own_addresses and not created.has_ssh_keys:
-            _note_missing_key(name, f"swarm user update {name} --ssh-key FILE", managers)
+        if own_addresses:
+            _note_other_ways(name, "" if created.has_ssh_keys else f"swarm user update {name} --ssh-key FILE", managers)
         output.note(f"to revoke it, run `swarm user revoke {name} {token.id}`")
         warn_before_rotation(context, name)
 
@@ -197,7 +197,10 @@ def print_credentials(users: Sequence[UserView], now: float) -> None:
 def remove(context: Context, names: Sequence[str]) -> None:
     """Remove users. Their logins, access tokens and SSH keys are revoked immediately."""
     with report_stopped_tasks(context, names):
-        removed_names = [user.name for user in context.ask(RemoveUsers(tuple(names)))]
+        removed = context.ask(RemoveUsers(tuple(names)))
+    if any(user.ssh_keys for user in removed):
+        ssh_access.wait_for_keys(context)
+    removed_names = [user.name for user in removed]
     context.show(removed_names, removed_names)
 
 
@@ -228,8 +231,8 @@ def describe_quota(user: UserView) -> str:
 
 def _show_invitation(context: Context, invitation: Invitation, expires: str) -> None:
     name, has_keys = invitation.person.name, bool(invitation.person.ssh_keys)
-    own_addresses = load_ssh_routes(context.socket)
-    address = own_addresses[0] if own_addresses else invitation.address
+    own_addresses, direct_address = load_ssh_routes(context.socket), invitation.address
+    address = own_addresses[0] if own_addresses else direct_address
     if has_keys and (account_addresses := ssh_access.find_account_addresses(context)):
         address = account_addresses
         invitation = evolve(invitation, address=address)
@@ -240,11 +243,12 @@ def _show_invitation(context: Context, invitation: Invitation, expires: str) -> 
     ]
     context.show(invitation, [invitation.token], lambda: output.print_lines(lines))
     output.note(f"the login command works only once, expires in {expires}, and will not be shown again")
-    if own_addresses and not (has_keys or context.quiet or context.json):
-        _note_missing_key(name, f"swarm user invite {name} --ssh-key FILE", invitation.address)
+    if own_addresses and not (context.quiet or context.json):
+        _note_other_ways(name, "" if has_keys else f"swarm user invite {name} --ssh-key FILE", direct_address)
 
 
-def _note_missing_key(name: str, command: str, direct_address: str) -> None:
-    """Explain the inviter's own SSH addresses, which are shown because the managers' port may be closed."""
-    output.note(f"this goes through your own SSH account; to give {name} one without a shell, run `{command}`")
+def _note_other_ways(name: str, key_command: str, direct_address: str) -> None:
+    """Name the alternatives to the printed SSH addresses. `key_command` adds a key, and is empty if the user has one."""
+    if key_command:
+        output.note(f"this goes through your own SSH account; to give {name} one without a shell, run `{key_command}`")
     output.note(f"from a machine that can reach the managers directly, use {direct_address} instead")

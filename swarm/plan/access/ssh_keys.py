@@ -15,14 +15,14 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ssh import LOGIN_ACCOUNT
 from swarm.model.ssh_keys import compute_fingerprint, parse_ssh_key
 from swarm.model.users import SshAccountProblem, SshKey, User
-from swarm.plan.user_logins import needs_invitation
 
 KEYS_PER_USER_MAX = 10
 KEYS_MAX = 500
 """The maximum number of keys of all users. They are stored in the cluster object, which is rewritten on each login."""
 AUTHORIZED_KEYS_FILE = ".ssh/authorized_keys"
 """The file in the account's home directory that sshd reads by default."""
-_SSHD_DROP_IN = f"/etc/ssh/sshd_config.d/{LOGIN_ACCOUNT}.conf"
+SSHD_CONFIG = "/etc/ssh/sshd_config"
+_SSHD_DROP_IN = f"{SSHD_CONFIG}.d/{LOGIN_ACCOUNT}.conf"
 
 
 def add_ssh_keys(users: Sequence[User], user: User, lines: Sequence[str]) -> User:
@@ -59,13 +59,8 @@ def _describe_key(key: SshKey) -> str:
 
 
 def list_accepted_keys(users: Sequence[User]) -> tuple[str, ...]:
-    """Return the sorted keys that the managers' SSH account accepts.
-
-    A restore can bring back a user who had been removed. Therefore the keys of a user whose credentials were all revoked
-    by a restore or a root rotation are suspended, until an admin gives the user an invitation or a token.
-    """
-    active = [user for user in users if not needs_invitation(user) or user.logins or user.access_tokens]
-    return tuple(sorted({key.text for user in active for key in user.ssh_keys}))
+    """Return the sorted keys that the managers' SSH account accepts."""
+    return tuple(sorted({key.text for user in users for key in user.ssh_keys}))
 
 
 def _names_account(patterns: list[str]) -> bool:
@@ -73,9 +68,16 @@ def _names_account(patterns: list[str]) -> bool:
     return not patterns or any(fnmatchcase(LOGIN_ACCOUNT, pattern.partition("@")[0]) for pattern in patterns)
 
 
+def _spares_account(patterns: list[str]) -> bool:
+    """Return whether a deny list of sshd admits the account from some address."""
+    return not any(fnmatchcase(LOGIN_ACCOUNT, pattern) for pattern in patterns)
+
+
 _SSHD_REQUIREMENTS: tuple[tuple[str, str, Callable[[list[str]], bool]], ...] = (
     ("AllowUsers", LOGIN_ACCOUNT, _names_account),
     ("AllowGroups", LOGIN_ACCOUNT, _names_account),
+    ("DenyUsers", "nobody", _spares_account),
+    ("DenyGroups", "nogroup", _spares_account),
     ("PubkeyAuthentication", "yes", lambda values: values != ["no"]),
     ("AuthenticationMethods", "publickey", lambda values: not values or bool({"any", "publickey"} & {*values})),
     ("ForceCommand", "none", lambda values: values in ([], ["none"])),
@@ -88,8 +90,11 @@ _SSHD_REQUIREMENTS: tuple[tuple[str, str, Callable[[list[str]], bool]], ...] = (
 """The settings of sshd that can exclude the account, each with the value that it needs and a test of the current values."""
 
 
-def find_sshd_problem(settings: str) -> SshAccountProblem | None:
-    """Return why sshd would refuse the account, given what `sshd -T` prints for it, or None if nothing shows that."""
+def find_sshd_problem(settings: str, *, has_drop_ins: bool) -> SshAccountProblem | None:
+    """Return why sshd would refuse the account, given what `sshd -T` prints for it, or None if nothing shows that.
+
+    `has_drop_ins` says whether the configuration includes the files in `sshd_config.d`.
+    """
     values: dict[str, list[str]] = {}
     for name, *words in filter(None, map(str.split, settings.splitlines())):
         values.setdefault(name.lower(), []).extend(words)
@@ -98,7 +103,8 @@ def find_sshd_problem(settings: str) -> SshAccountProblem | None:
         return None
     # In a `Match` block, an allow list cannot lock out any other account.
     lines = " ".join(f"'  {name} {value}'" for name, value in needed.items())
+    path = _SSHD_DROP_IN if has_drop_ins else SSHD_CONFIG
     return SshAccountProblem(
         f"sshd refuses the account {LOGIN_ACCOUNT} because of its {' and '.join(needed)}",
-        f"printf '%s\\n' 'Match User {LOGIN_ACCOUNT}' {lines} >>{_SSHD_DROP_IN} && sshd -t && systemctl restart ssh",
+        f"printf '%s\\n' '' 'Match User {LOGIN_ACCOUNT}' {lines} >>{path} && sshd -t && systemctl restart ssh",
     )

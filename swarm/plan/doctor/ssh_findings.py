@@ -1,4 +1,4 @@
-"""Reports the managers on which the users' SSH keys do not work. Pure."""
+"""Reports the managers whose SSH account does not accept exactly the users' keys. Pure."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ def check_ssh_access(problems: Mapping[str, SshAccountProblem | None]) -> Iterat
     has_access = None in problems.values()
     for name, problem in problems.items():
         if problem is not None:
-            text = f"users' SSH keys do not work on this manager: {problem.text}"
+            text = f"SSH access to this manager does not match the users' keys: {problem.text}"
             yield Finding(Check.ACCESS, text, problem.remedy, node=name, on=name, is_suggestion=has_access)

@@ -17,7 +17,7 @@ class MemorySshAccount:
 
     keys: tuple[str, ...] = ()
     write_error: str = ""
-    """The error with which installing keys fails, or "" if it succeeds."""
+    """The error with which changing the keys fails, or "" if it succeeds."""
     server_problem: SshAccountProblem | None = None
 
     async def install_keys(self, keys: Sequence[str], host: str, port: int) -> None:
@@ -27,6 +27,8 @@ class MemorySshAccount:
         self.keys = tuple(keys)
 
     def remove_keys(self) -> None:
+        if self.keys and self.write_error:
+            raise SshAccountError(self.write_error)
         self.keys = ()
 
     async def check_server(self) -> SshAccountProblem | None:

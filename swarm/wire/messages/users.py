@@ -87,6 +87,7 @@ class Invitation:
     token: str = field(default="", repr=False)
     address: str = ""
     warnings: tuple[str, ...] = ()
+    has_changed_ssh_keys: bool = field(default=False, metadata=ungated("it only makes the command check the managers"))
 
 
 @frozen
