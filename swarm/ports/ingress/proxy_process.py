@@ -49,7 +49,7 @@ exec 3<&0; umask 077
 while IFS= read -r line; do
     printf '%s\\n' "$line" >>"$1" || sleep 1
     [ "$(wc -c <"$1")" -lt "$2" ] || mv -f "$1" "$1.1"
-    dd bs=4096 count=1024 conv=notrunc >>"$1"
+    dd bs=4096 count=1024 | cat >>"$1"
 done <&3 &
 """
 """A shell script that copies HAProxy's log from stdin to the file `$1`, and rotates the file once it has `$2` bytes.
@@ -57,7 +57,8 @@ The script keeps running while the daemon is down, and exits when HAProxy closes
 
 `dd` copies in bulk. `read` then copies the rest of the line at which `dd` stopped, so that a rotation never splits a
 line, and detects the end of the input. If the disk is slow or full, HAProxy drops lines instead of delaying requests.
-Without `notrunc`, the `dd` of uutils would cut the file at its own offset when it exits, despite `>>`.
+The `dd` of uutils cannot write to the file itself: it cuts the file at its own offset when it exits, despite `>>`, and
+with `conv=notrunc` it holds lines back until a block is full.
 """
 
 

@@ -457,15 +457,28 @@ def write_log(log: Path, data: bytes) -> None:
     trio.run(processes.wait_for_exit, writer)
 
 
-def test_log_survives_a_dd_that_truncates_its_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The stand-in does what the `dd` of uutils does after an empty input."""
+UUTILS_DD = """#!/bin/sh
+case "$*" in *conv=*) exec {dd} ibs=4096 obs=4096 count=1024 ;; esac
+{dd} "$@"
+[ ! -f /dev/stdout ] || : >/dev/stdout
+"""
+"""A stand-in for the `dd` of uutils, which truncates its output file, or with `conv=notrunc` writes only full blocks."""
+
+
+def test_log_is_neither_delayed_nor_truncated_by_the_dd_of_uutils(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     log, dd = tmp_path / "proxy.log", tmp_path / "dd"
-    dd.write_text(f'#!/bin/sh\n{shutil.which("dd")} "$@"\ncase "$*" in *notrunc*) ;; *) : >/dev/stdout ;; esac\n')
+    dd.write_text(UUTILS_DD.format(dd=shutil.which("dd")))
     dd.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    log.write_bytes(b"earlier\n")
+    log.touch()
+    with proxy_process.open_log_pipe(log) as descriptor:
+        os.write(descriptor, b"first\nsecond\n")
+        wait_until(lambda: log.read_bytes() == b"first\nsecond\n")
+    wait_until(lambda: not proxy_process.find_log_writers(log))
     write_log(log, b"last\n")
-    assert log.read_bytes() == b"earlier\nlast\n"
+    assert log.read_bytes() == b"first\nsecond\nlast\n"
 
 
 def test_log_is_rotated_without_the_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
