@@ -18,10 +18,12 @@ from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key, pa
 from swarm.ca.credentials import Credentials
 from swarm.model import features
 from swarm.model.events import Event
-from swarm.model.objects import Cluster, Revision
+from swarm.model.objects import Cluster, Revision, Task
+from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import Isolation, Mount
 from swarm.model.states import Role
 from swarm.model.users import USER_PREFIX, Quota, User, UserRole
+from swarm.plan.access.detached_tasks import get_detaching_user
 from swarm.plan.access.ssh_keys import list_accepted_keys
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.network.net import DialError, Transport
@@ -32,6 +34,7 @@ from swarm.testing.faults import pick_manager
 from swarm.testing.sim.machine import SimClock, SimMachine
 from swarm.testing.sim.ports import SimPorts
 from swarm.wire.messages.control import UpdateService
+from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.users import (
     CreateAccessToken,
     ExchangeAccessToken,
@@ -42,9 +45,11 @@ from swarm.wire.messages.users import (
     WriteUser,
 )
 from swarm.wire.routing.links import open_links
+from tests.sim.exec_client import get_keyboard
 from tests.sim.intruder import DenyAllHandler
 from tests.sim.storm.features.base import Action, Draw, Feature, get_target_actor
 from tests.sim.storm.features.containers import is_container
+from tests.sim.storm.features.one_off import PATIENCE_S, OneOffTasks
 from tests.sim.storm.features.stacks import STACKS
 from tests.sim.storm.files import NAMES
 from tests.ssh_keys import make_ssh_key
@@ -97,7 +102,19 @@ class Users(Feature):
         self.story.send = self._send
 
     def actions(self) -> Sequence[Action]:
-        return (self.log_in, self.log_in, self.renew, self.remove, self.escalate, self.use_token, self.revoke_token)
+        actions = (self.log_in, self.log_in, self.renew, self.remove, self.escalate, self.use_token, self.revoke_token)
+        return (*actions, self.run_detached) if self.story.feature(OneOffTasks) else actions
+
+    async def run_detached(self) -> None:
+        """Start a detached task as the user, and perhaps end their access."""
+        service = self.pick_service(lambda spec: spec.name.startswith(f"{STACK}_"))
+        await self.log_in()
+        await self.story.ask_as_admin(WriteUser(USER, has_power=True, is_new=False, invites=False, quota=Quota()))
+        await trio.sleep(APPLY_S)
+        get_keyboard(self.world)
+        with trio.move_on_after(PATIENCE_S):
+            await self.ask_as_user(RunExec(service.spec.name, OneOffSpec(("once",), is_detached=True), self.draw.new()))
+        await self.draw.pick((self.remove, self.remove, self.log_in))()
 
     async def log_in(self) -> None:
         """Add or invite the user, perhaps revoking older logins, and log in with the token."""
@@ -173,7 +190,7 @@ class Users(Feature):
                     raise
         return await self.story.ask_as_admin(request)
 
-    async def ask_as_user(self, request: Request[Any]) -> Any:
+    async def ask_as_user(self, request: Request[Any] | RunExec) -> Any:
         """Send a request with the user's certificate. A manager that cannot be reached with it counts as DENIED."""
         existed, changes = self._has_credential(), self._user_changes
         ports = SimPorts(self._laptop, self.world.network, self.world.level)
@@ -187,7 +204,11 @@ class Users(Feature):
             # Raised outside of the block, whose nursery would wrap it in an exception group.
             try:
                 link = await links.dial(address, anonymous=True, timeout_s=DIAL_S)
-                answer = await link.ref(get_target_actor(request)).ask(request, timeout_s=ASK_S)
+                if isinstance(request, RunExec):
+                    async with link.ref("exec").stream(request) as output:
+                        answer = [item async for item in output]
+                else:
+                    answer = await link.ref(get_target_actor(request)).ask(request, timeout_s=ASK_S)
             except DialError as error:
                 failure = SwarmError(ErrorCode.DENIED, str(error))
             except SwarmError as error:
@@ -217,6 +238,11 @@ class Users(Feature):
         before, after = event.before, event.after
         if isinstance(before, Cluster) and isinstance(after, Cluster) and before.people != after.people:
             self._user_changes += 1
+        if isinstance(after, Task) and after.one_off is not None and after.one_off.by == f"{USER_PREFIX}{USER}":
+            self.world.checkers.probe("detached task of a user")
+        for task in self.store.tasks() if isinstance(after, Cluster) and not self._exists() else ():
+            if task.is_up and get_detaching_user(task):
+                self.world.checkers.fail(f"the detached task {task.id} has outlived {USER}")
         if before is None and isinstance(after, Revision) and after.author == f"{USER_PREFIX}{USER}":
             self.world.checkers.probe("deployed by a user")
             if not after.spec.name.startswith(f"{STACK}_"):
