@@ -27,7 +27,7 @@ from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.doctor.address_findings import has_lost_address
 from swarm.plan.doctor.facts import Finding, ProbeEndpoint, ServiceDnsName, TimedNodeFacts
-from swarm.plan.doctor.firewall_findings import InboundPorts, check_firewall, list_node_addresses
+from swarm.plan.doctor.firewall_findings import InboundPorts, check_firewall, list_node_addresses, list_optional_ports
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.doctor.service_findings import (
     PROBED_NAMES_MAX,
@@ -102,6 +102,7 @@ async def run_service_probes(
     results: dict[NodeId, ServiceProbes] = {}
     closures: dict[NodeId, list[Finding]] = {}
     settings, node_addresses = get_ingress_settings(view), list_node_addresses(view.nodes())
+    optional_ports = list_optional_ports(view)
 
     async def probe_from_node(examined_node: ExaminedNode) -> None:
         networks = (
@@ -119,7 +120,7 @@ async def run_service_probes(
                 facts = await ask_node(manager.node, examined_node.node.id, request, timeout_s=REPLY_TIMEOUT_S)
                 results[examined_node.node.id] = ServiceProbes(published, names, pulled, facts, others)
                 closures[examined_node.node.id] = list(
-                    check_firewall(examined_node, inbound, facts.denials, settings, node_addresses)
+                    check_firewall(examined_node, inbound, facts.denials, settings, node_addresses, optional_ports)
                 )
 
     await map_concurrently(answered, probe_from_node, CONCURRENT_NODES_MAX)

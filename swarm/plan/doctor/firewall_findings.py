@@ -4,13 +4,13 @@ A firewall may be closed on purpose, so each denial is one of three cases:
 
 - It admits a load balancer: a trusted proxy, or a host that is no node and has just connected. Nothing is reported.
 - It keeps the clients of routes out, and admits at most the nodes. That is a problem.
-- It admits other hosts, or closes only IPv6 or a published port. That is a suggestion.
+- It admits other hosts, or closes only IPv6, a published port or one that no route needs. That is a suggestion.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_network
 
@@ -22,6 +22,8 @@ from swarm.model.objects import Node, Service, Task
 from swarm.model.published_ports import list_hidden_ports, list_ingress_ports, listens_on_node
 from swarm.model.specs import IngressSettings
 from swarm.model.states import PublishMode, TaskState
+from swarm.model.store.route_checks import get_ingress_settings
+from swarm.model.store.view import StoreView
 from swarm.plan.conditions.phrases import truncate_node_text
 from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.node_findings import ExaminedNode
@@ -94,6 +96,7 @@ def check_firewall(
     denials: Sequence[Denial],
     settings: IngressSettings,
     node_addresses: Sequence[Network],
+    optional_ports: Collection[int] = (),
 ) -> Iterator[Finding]:
     """Yield the findings for a node's denials. `ports` is what the node was asked, as `list_ports` returned it."""
     denials = [it for it in denials if it.port in ports and is_known_firewall(it.firewall)]
@@ -112,10 +115,22 @@ def check_firewall(
         groups[_Closure(denial.firewall, check, port.is_hidden, is_only_ipv6, tuple(map(str, others)))].append(port)
     for closure, group in list(groups.items())[:FINDINGS_PER_NODE_MAX]:
         services = sorted({ports[port] for port in group} - {""})
-        text = _describe_closure(closure, group, services)
-        is_suggestion = closure.check is Check.PUBLISHED_PORT or closure.is_only_ipv6 or bool(closure.others)
+        is_optional = not services and all(port.number in optional_ports for port in group)
+        text = _describe_closure(closure, group, services, is_optional=is_optional)
+        may_be_intended = is_optional or closure.is_only_ipv6 or bool(closure.others)
+        is_suggestion = may_be_intended or closure.check is Check.PUBLISHED_PORT
         remedy = "\n".join(build_port_commands(closure.firewall, group))
         yield examined.make_finding(closure.check, text, remedy, is_suggestion=is_suggestion)
+
+
+def list_optional_ports(view: StoreView) -> list[int]:
+    """Return the proxy's ports without which all routes work. Automatic certificates need the HTTP port."""
+    settings, hosts = get_ingress_settings(view), view.routes.list_hosts()
+    with_tls = {host for host in hosts if any(use.route.has_tls for use in view.routes.list_uses(host))}
+    if not with_tls:
+        return [settings.https_port]
+    has_own_certificates = not any(map(view.certificates.is_automatic, with_tls))
+    return [settings.http_port] if has_own_certificates and len(with_tls) == len(hosts) else []
 
 
 def list_node_addresses(nodes: Iterable[Node]) -> list[Network]:
@@ -126,12 +141,14 @@ def _admits_load_balancer(
     denial: Denial, service: str, settings: IngressSettings, node_addresses: Sequence[Network]
 ) -> bool:
     trusted = [] if service else _parse_networks(settings.trusted_proxies)
-    return any(proxy.overlaps(it) for it in _parse_networks(denial.admitted) for proxy in trusted) or any(
-        client not in node_addresses for client in _parse_networks(denial.clients)
-    )
+    admitted = [it for it in _parse_networks(denial.admitted) if it not in node_addresses]
+    has_client = any(client not in node_addresses for client in _parse_networks(denial.clients))
+    return has_client or any(proxy.overlaps(it) for it in admitted for proxy in trusted)
 
 
-def _describe_closure(closure: _Closure, ports: Sequence[InboundPort], services: Sequence[str]) -> str:
+def _describe_closure(
+    closure: _Closure, ports: Sequence[InboundPort], services: Sequence[str], *, is_optional: bool
+) -> str:
     listed = format_list([f"{port.protocol.upper()} {port.number}" for port in ports])
     text = f"this node's firewall ({closure.firewall.kind}) closes {listed}"
     text += " for IPv6" if ports[0].is_ipv6 else ""
@@ -140,6 +157,8 @@ def _describe_closure(closure: _Closure, ports: Sequence[InboundPort], services:
         text += f", so the other nodes' proxies cannot reach {format_list(services)} here"
     elif services:
         text += f", so clients cannot reach {format_list(services)} here"
+    elif is_optional:
+        text += ", which only redirects to HTTPS and future routes need"
     elif closure.is_only_ipv6:
         text += ", so the hosts of routes must have no AAAA record for this node"
     elif closure.others:

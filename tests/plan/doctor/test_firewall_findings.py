@@ -7,13 +7,15 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
+from swarm.model.certificates import HostCertificate
+from swarm.model.changes import Create
 from swarm.model.features import VERSION
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, NodeDescription, NodeStatus
 from swarm.model.specs import IngressSettings, Port, Route
 from swarm.model.states import NodeState, PortProtocol, PublishMode
 from swarm.plan.doctor.facts import Check, Finding, MachineFacts, NodeFacts, TimedNodeFacts
-from swarm.plan.doctor.firewall_findings import InboundPorts, check_firewall, list_node_addresses
+from swarm.plan.doctor.firewall_findings import InboundPorts, check_firewall, list_node_addresses, list_optional_ports
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.firewalls.denials import HostFirewalls
 from swarm.plan.firewalls.facts import Denial, Firewall, FirewallKind, InboundPort
@@ -47,9 +49,10 @@ def check(*denials: Denial, settings: IngressSettings = DEFAULTS, node: Examined
         (("10.0.0.0/24",), ("10.0.0.2",), ("192.0.2.0/24",), [False]),
         (("10.0.0.0/24",), ("10.0.0.2", "10.0.0.9"), (), []),
         (("10.0.0.0/24",), (), ("10.0.0.9/32",), []),
+        (("10.0.0.2/32",), (), ("10.0.0.0/24",), [False]),
         (("10.0.0.2/32", "192.0.2.7/32"), (), (), [True]),
     ],
-    ids=["nobody", "the nodes", "a balancer connects", "a trusted proxy", "another host"],
+    ids=["nobody", "the nodes", "a balancer connects", "a trusted proxy", "a node among the trusted", "another host"],
 )
 def test_closed_routes_are_a_problem_unless_a_load_balancer_may_pass(
     admitted: tuple[str, ...], clients: tuple[str, ...], proxies: tuple[str, ...], suggestions: list[bool]
@@ -63,6 +66,22 @@ def test_ipv6_is_a_problem_only_on_a_node_that_is_known_by_it() -> None:
     assert [it.is_suggestion for it in check(Denial(HTTPS_6, UFW))] == [True]
     assert [it.is_suggestion for it in check(Denial(HTTPS, UFW), Denial(HTTPS_6, UFW))] == [False]
     assert [it.is_suggestion for it in check(Denial(HTTPS_6, UFW), node=examine("a", "fd00::1"))] == [False]
+
+
+@pytest.mark.parametrize(
+    ("has_tls", "is_custom", "optional"), [(True, False, []), (True, True, [80]), (False, False, [443])]
+)
+def test_a_port_that_no_route_needs_is_a_suggestion(has_tls: bool, is_custom: bool, optional: list[int]) -> None:
+    world = make_running_world(1, "a")
+    route = Route("shop.test", 8000, has_tls=has_tls, hidden_port=61000)
+    world.write(evolve(world.service(), spec=evolve(world.service().spec, routes=(route,))))
+    world.commit(Create(HostCertificate("*.test" if is_custom else "shop.test", is_custom, "chain", "key")))
+    assert list_optional_ports(world.store) == optional
+    ports = InboundPorts(DEFAULTS, NODES, has_routes=True).list_ports(A)
+    for closed in ([80], [443], [80, 443]):
+        denials = [Denial(InboundPort("tcp", number), UFW) for number in closed]
+        (finding,) = check_firewall(A, ports, denials, DEFAULTS, [], optional)
+        assert finding.is_suggestion == (closed == optional)
 
 
 def test_only_ingress_nodes_of_a_cluster_with_routes_need_the_configured_ports() -> None:
