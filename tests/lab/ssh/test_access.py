@@ -98,11 +98,10 @@ def test_key_reaches_only_the_managers_while_its_user_exists(lab: SshLab) -> Non
     run(lab, "swarm node demote m3")
     wait_until(lambda: lab["m3"].attempt(f"test -e {KEYS_FILE}").returncode, "m3 has dropped the keys", WAIT_S)
 
-    shared = "ssh -S ~/master swarm-login@m1"
-    run(lab, f"{shared} -M -N -f >/dev/null 2>&1; swarm user rm anna")
-    wait_until(
-        lambda: "no longer has access" in attempt(lab, f"{shared} id").stderr, "the open login is useless", WAIT_S
-    )
+    shared = "ssh -S master swarm-login@m1"
+    run(lab, f"{shared} -M -N -f >/dev/null 2>&1")
+    assert not run(lab, "swarm user rm anna").stderr
+    check_refused(lab, f"{shared} id", "no longer has access")
     run(lab, f"{shared} -O exit")
     check_refused(lab, "ssh swarm-login@m1", "Permission denied")
     check_refused(lab, AS_ANNA + "swarm svc ls", "--ssh-key")

@@ -7,7 +7,7 @@ import re
 from tests.lab.journey.guide import Guide
 from tests.lab.journey.reader import HOST
 
-AS_ANNA = "XDG_CONFIG_HOME=~/anna"
+AS_ANNA = "XDG_CONFIG_HOME=~/annas-config"
 
 
 class Story(Guide):
