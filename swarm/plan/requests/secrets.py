@@ -68,15 +68,19 @@ def create_file(view: StoreView, request: CreateFileParameters, now: Instant, un
         first_at=now,
         template=request.template,
         driver=request.driver,
-        unpacked_bytes=_choose_unpacked_bytes(request.data, unpacked_bytes),
+        unpacked_bytes=_choose_unpacked_bytes(request.data, unpacked_bytes, ()),
     )
     _validate_file(file)
     _validate_template(view, file)
     return (Create(file),)
 
 
-def _choose_unpacked_bytes(data: bytes, declared_bytes: int) -> int:
-    return declared_bytes if declared_bytes > 0 else estimate_unpacked_bytes(data)
+def _choose_unpacked_bytes(data: bytes, declared_bytes: int, versions: Iterable[ClusterFile]) -> int:
+    if declared_bytes > 0:
+        return declared_bytes
+    # A rollback repeats a stored version. If an older leader has stored it, the estimate could be far higher.
+    repeated = next((version for version in versions if version.data == data), None)
+    return estimate_unpacked_bytes(data) if repeated is None else repeated.unpacked_bytes
 
 
 def update_file(
@@ -122,7 +126,8 @@ def update_file(
         number = view.files.compute_next_number(file.kind, file.name)
         file = evolve(file, number=number, created_at=now, version=view.version)
         if data != newest.data:
-            file = evolve(file, unpacked_bytes=_choose_unpacked_bytes(data, unpacked_bytes))
+            versions = view.files.get_versions(file.kind, file.name)
+            file = evolve(file, unpacked_bytes=_choose_unpacked_bytes(data, unpacked_bytes, versions))
         group = (Create(file),)
     services = [] if request.data is None else _find_rolling_consumers(view, file.kind, file.name)
     services = [service for service in services if service.spec.name not in left_out]

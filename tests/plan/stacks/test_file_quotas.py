@@ -10,10 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.commands.compose.shipping import Shipment, ship_source
-from swarm.model.changes import Create, Transaction
+from swarm.model.changes import Transaction
 from swarm.model.errors import SwarmError
-from swarm.model.ids import FileNumber, NodeId, TaskId
-from swarm.model.objects import ClusterFile
+from swarm.model.ids import NodeId, TaskId
 from swarm.model.one_off import OneOff
 from swarm.model.shipped_files import Entry, EntryKind, estimate_unpacked_bytes, join_parts, map_declared_sizes
 from swarm.model.specs import FileReference, ResourceRequirements, Resources
@@ -81,13 +80,18 @@ def test_large_archive_of_undeclared_size_counts_as_the_largest(size_mib: int, u
     assert get_usage_mib(world) == usage_mib
 
 
-def test_archive_that_an_older_leader_stored_can_be_replaced() -> None:
+def test_archive_that_an_older_leader_stored_can_be_replaced_and_restored(monkeypatch: pytest.MonkeyPatch) -> None:
     world, declaration = set_quota(StackWorld(), 32), declare_site(2)
-    world.commit(
-        *(Create(ClusterFile(it.kind, it.name, FileNumber(1), it.data, it.labels)) for it in declaration.files)
-    )
-    world.ship(declaration)
+    with monkeypatch.context() as older_leader:
+        older_leader.setattr("swarm.plan.requests.secrets.estimate_unpacked_bytes", lambda data: 0)
+        world.ship(evolve(declaration, files=tuple(evolve(it, unpacked_bytes=0) for it in declaration.files)))
+    assert get_usage_mib(world) == 20
     assert world.ship(declare_site(3), author=AUTHOR).result is ReleaseResult.SUCCEEDED
+    assert world.roll_back_stack(author=AUTHOR).problems == ()
+    assert world.finish().result is ReleaseResult.SUCCEEDED and get_usage_mib(world) == 20
+    (web,) = declare_site(2, replicas=1).services
+    extended = evolve(declaration, services=(web, evolve(web, name="shop_new")))
+    assert world.ship(extended, author=AUTHOR).result is ReleaseResult.SUCCEEDED
 
 
 @given(st.lists(st.binary(max_size=9000), max_size=5))
