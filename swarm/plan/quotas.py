@@ -4,8 +4,11 @@ A service is charged for the maximum number of tasks it can run without a furthe
 of its limit and its reservation. Only changes that increase usage are rejected, so a user who is over quota can still
 scale down.
 
-Secrets, configs and shipped files count as memory: once for each version that the managers store, and once for each
-task that has them. They are checked in a second pass, because a rollback and a negligible amount are exempt.
+Secrets, configs and shipped files count as memory: once for the latest version, and once for each task that has them.
+They are checked in a second pass, because a rollback and a negligible amount are exempt.
+
+Earlier versions have a separate allowance, as large as the quota. Only further deploys evict them from the history, so
+they must not take the room that those deploys need.
 """
 
 from __future__ import annotations
@@ -17,8 +20,8 @@ from typing import TypeAlias
 from attrs import astuple, evolve
 
 from swarm.model.cluster_files import make_reference_key
-from swarm.model.objects import ClusterFile, Service
-from swarm.model.shipped_files import SERVICE_BYTES_MAX, group_parts
+from swarm.model.objects import ClusterFile, Service, make_name_key
+from swarm.model.shipped_files import PAGE_BYTES, SERVICE_BYTES_MAX, group_parts
 from swarm.model.specs import FileReference, OverlapPolicy, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.store.view import StoreView
@@ -44,6 +47,8 @@ NEGLIGIBLE_FILES_SHARE = 0.01
 
 Limits often add up to exactly the quota, and a password or a small config must still fit then.
 """
+CREDENTIAL_BYTES_MAX = 16 * 1024
+"""The size up to which a version may replace another however large the history is, so that a leaked key can be changed."""
 
 _TaskMeter: TypeAlias = Callable[[ServiceSpec], QuotaUsage]
 """A function that returns the usage of one task with a spec."""
@@ -52,7 +57,7 @@ _TaskMeter: TypeAlias = Callable[[ServiceSpec], QuotaUsage]
 def compute_user_usage(view: StoreView, user: User) -> QuotaUsage:
     """Return the resource usage of the user's stacks, including their files."""
     tasks = _sum_task_usages(view, user, partial(_measure_task_with_files, view, ()))
-    return evolve(tasks, memory_bytes=tasks.memory_bytes + _measure_stored_files(view, user))
+    return evolve(tasks, memory_bytes=tasks.memory_bytes + _measure_latest_versions(_list_owned_files(view, user)))
 
 
 def _sum_task_usages(view: StoreView, user: User, measure: _TaskMeter, excluded: Container[str] = ()) -> QuotaUsage:
@@ -221,8 +226,16 @@ def describe_file_quota_excess(
     old_meter, new_meter = (partial(_measure_task_with_files, view, files) for files in ((), new_files))
     before = sum(_compute_spec_usage(view, old, old_meter).memory_bytes for _, old in specs)
     requested = sum(_compute_spec_usage(view, new, new_meter).memory_bytes for new, _ in specs)
-    added_bytes = 0 if is_rollback else sum(map(_measure_version, new_files))
-    if (requested <= before and not added_bytes) or (
+    stored = [] if is_rollback else _list_owned_files(view, user)
+    versions = [] if is_rollback else [*stored, *new_files]
+    latest_bytes = _measure_latest_versions(versions)
+    earlier_bytes = sum(map(_measure_version, versions)) - latest_bytes
+    if earlier_bytes > limit and any(_measure_version(file) > CREDENTIAL_BYTES_MAX for file in new_files):
+        return (
+            f"{format_size(earlier_bytes)} of memory for earlier versions of secrets, configs and shipped files, but the "
+            f"quota is {format_size(limit)}"
+        )
+    if (requested <= before and latest_bytes <= _measure_latest_versions(stored)) or (
         is_rollback and compute_user_usage(view, user).memory_bytes > limit
     ):
         return ""
@@ -231,8 +244,7 @@ def describe_file_quota_excess(
         others = _sum_task_usages(view, user, measure, {new.name for new, _ in specs})
         return others.memory_bytes + sum(_compute_spec_usage(view, new, measure).memory_bytes for new, _ in specs)
 
-    stored_bytes = 0 if is_rollback else _measure_stored_files(view, user) + added_bytes
-    return _describe_file_excess(limit, sum_memory(new_meter) + stored_bytes, sum_memory(_compute_task_usage))
+    return _describe_file_excess(limit, sum_memory(new_meter) + latest_bytes, sum_memory(_compute_task_usage))
 
 
 def _describe_file_excess(limit_bytes: int, total_bytes: int, bytes_without_files: int) -> str:
@@ -245,12 +257,23 @@ def _describe_file_excess(limit_bytes: int, total_bytes: int, bytes_without_file
     )
 
 
-def _measure_stored_files(view: StoreView, user: User) -> int:
-    return sum(_measure_version(file) for file in view.files.all() if owns_name(user, file.name))
+def _list_owned_files(view: StoreView, user: User) -> list[ClusterFile]:
+    return [file for file in view.files.all() if owns_name(user, file.name)]
+
+
+def _measure_latest_versions(versions: Iterable[ClusterFile]) -> int:
+    """Return the memory that the last of each name's versions takes on a manager."""
+    return sum(map(_measure_version, {make_name_key(file.kind, file.name): file for file in versions}.values()))
 
 
 def _measure_version(file: ClusterFile) -> int:
-    return FILE_OVERHEAD_BYTES + len(file.data) + sum(len(key) + len(value) for key, value in file.labels.items())
+    label_bytes = sum(len(key) + len(value) for key, value in file.labels.items())
+    return _round_to_pages(FILE_OVERHEAD_BYTES + len(file.data) + label_bytes)
+
+
+def _round_to_pages(size_bytes: int) -> int:
+    """Round a size up to whole pages, so that a slightly longer password is not an increase."""
+    return -(-size_bytes // PAGE_BYTES) * PAGE_BYTES
 
 
 def _measure_task_with_files(view: StoreView, new_files: Sequence[ClusterFile], spec: ServiceSpec) -> QuotaUsage:
@@ -262,7 +285,9 @@ def _measure_task_with_files(view: StoreView, new_files: Sequence[ClusterFile], 
         file = view.files.get_latest(use.kind, use.name) if follows_latest else view.files.resolve_reference(use)
         return unstored.get(make_reference_key(use), file)
 
-    size_bytes = sum(len(file.data) for use in spec.task.files if not use.part and (file := resolve(use)))
+    size_bytes = sum(
+        _round_to_pages(len(file.data)) for use in spec.task.files if not use.part and (file := resolve(use))
+    )
     for uses in group_parts(use for use in spec.task.files if use.part):
         size_bytes += _measure_archive([*filter(None, map(resolve, uses))])
     usage = _compute_task_usage(spec)

@@ -210,9 +210,10 @@ def _check_file_quota(
     specs = [(revision.spec, _find_current_spec(view, revision.service_id)) for revision in revisions]
     if excess := describe_file_quota_excess(view, user, specs, files, is_rollback=is_rollback):
         subject = f"{files[0].kind.value} {files[0].name}" if files else f"service {revisions[0].spec.name}"
+        # A release stores its files before it changes any service, so it cannot make room for them itself.
         hint = (
-            "scale down, or remove services, secrets or configs; earlier versions count for as long as a rollback can "
-            f"return to them; {suggest_quota_change(user)}"
+            "first scale down, lower a limit with `swarm svc update NAME --limit-memory AMOUNT`, or remove services, "
+            f"secrets or configs; {suggest_quota_change(user)}"
         )
         raise SwarmError(
             ErrorCode.DENIED, f"with {subject}, the stacks of {user.name} would use {excess}", {"hint": hint}

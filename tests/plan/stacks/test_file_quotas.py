@@ -28,7 +28,7 @@ from swarm.ports.storage.local_sources import LocalSource, SourceKind
 from swarm.ports.storage.task_files import TaskFilesFailed, unpack_trees
 from swarm.wire.messages.secrets import CreateFile, UpdateFile
 from tests.plan.stacks.test_validation import list_problems
-from tests.plan.stacks.world import LABELS, StackWorld, declare, service
+from tests.plan.stacks.world import LABELS, PASSWORD, StackWorld, declare, secret, service
 
 MIB = 1 << 20
 ANNA, AUTHOR = User("anna", UserRole.DEPLOYER, ("shop",)), NodeId("@anna")
@@ -121,15 +121,16 @@ def test_size_is_current_although_the_first_part_has_not_changed() -> None:
 def test_stored_versions_are_bounded(kind: FileKind) -> None:
     world, data = set_quota(StackWorld(), 1), bytes(400_000)
     world.commit(*create_file(world.store, CreateFile(kind, "blog_other", data), world.now))
-    commit(world, create_file(world.store, CreateFile(kind, "shop_a", data), world.now))
-    commit(world, update_file(world.store, UpdateFile(kind, "shop_a", data + b"2"), AUTHOR, world.now))
-    for transaction in (
-        create_file(world.store, CreateFile(kind, "shop_b", data), world.now),
-        update_file(world.store, UpdateFile(kind, "shop_a", None, {"only": "a label"}), AUTHOR, world.now),
-    ):
-        with pytest.raises(SwarmError, match=f"with {kind.value} shop_.* the quota is 1 MiB"):
-            commit(world, transaction)
-    assert list_problems(world, declare(files=(StackFile(kind, "shop_b", data, LABELS),)), author=AUTHOR)
+    for name in ("shop_a", "shop_b"):
+        commit(world, create_file(world.store, CreateFile(kind, name, data), world.now))
+    with pytest.raises(SwarmError, match=f"with {kind.value} shop_c.* the quota is 1 MiB"):
+        commit(world, create_file(world.store, CreateFile(kind, "shop_c", data), world.now))
+    assert list_problems(world, declare(files=(StackFile(kind, "shop_c", data, LABELS),)), author=AUTHOR)
+    for digit in (b"2", b"3"):
+        commit(world, update_file(world.store, UpdateFile(kind, "shop_a", data + digit), AUTHOR, world.now))
+    for update in (UpdateFile(kind, "shop_a", data), UpdateFile(kind, "shop_a", None, {"only": "a label"})):
+        with pytest.raises(SwarmError, match=r"for earlier versions.* the quota is 1 MiB"):
+            commit(world, update_file(world.store, update, AUTHOR, world.now))
     commit(world, remove_files(set_quota(world, 0).store, kind, ["shop_a"]))
 
 
@@ -181,3 +182,37 @@ def test_automatic_rollback_is_not_refused() -> None:
     assert world.deploy(declaration, FailurePolicy.ROLLBACK, author=AUTHOR).problems == ()
     world.pass_time(600, until=lambda: get_usage_mib(world) == 28)
     assert set_quota(world, 29).finish().result is ReleaseResult.ROLLED_BACK and get_usage_mib(world) >= 30
+
+
+def declare_noise(seed: int, size_bytes: int = 900_000) -> StackDeclaration:
+    """Declare one replica with a limit of 10 MiB, and with a directory that does not compress."""
+    shipment = ship(Random(seed).randbytes(size_bytes))
+    web = service("web", "web:1", files=shipment.mount_at("/site"), task={"resources": LIMITS})
+    return declare(web, files=shipment.files)
+
+
+def test_history_does_not_use_up_the_room_for_the_next_deploy() -> None:
+    world = set_quota(StackWorld(), 14)
+    for seed in range(14):
+        release = world.ship(declare_noise(seed, 800_000 + 5_000 * seed), author=AUTHOR)
+        assert release.result is ReleaseResult.SUCCEEDED
+
+
+def test_user_over_the_quota_can_ship_less() -> None:
+    world = StackWorld()
+    world.ship(declare_noise(1))
+    assert set_quota(world, 10).ship(declare_noise(2, 800_000), author=AUTHOR).result is ReleaseResult.SUCCEEDED
+    assert list_problems(world, declare_noise(3), author=AUTHOR)
+
+
+@pytest.mark.parametrize("quota_mib", [0, 20])
+def test_user_over_the_quota_can_replace_a_leaked_password(quota_mib: int) -> None:
+    world, site = StackWorld(), declare_site(5)
+    db = service("db", "db:1", files=(PASSWORD,), task={"resources": LIMITS})
+    world.ship(evolve(site, services=(*site.services, db), files=(*site.files, secret(b"leaked"))))
+    set_quota(world, quota_mib)
+    rotation = UpdateFile(FileKind.SECRET, PASSWORD.name, b"new, and much longer")
+    commit(world, update_file(world.store, rotation, AUTHOR, world.now))
+    assert world.password_of("db") == rotation.data
+    with pytest.raises(SwarmError, match="the quota is"):
+        commit(world, update_file(world.store, evolve(rotation, data=bytes(100_000)), AUTHOR, world.now))
