@@ -18,6 +18,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Revision, Service, Task, Volume, make_name_key
+from swarm.model.shipped_files import SERVICE_BYTES_MAX
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Release, ReleasePhase, Stack
 from swarm.model.store.view import StoreView
@@ -215,6 +216,9 @@ def _check_file_quota(
             "first scale down, lower a limit with `swarm svc update NAME --limit-memory AMOUNT`, or remove services, "
             f"secrets or configs; {suggest_quota_change(user)}"
         )
+        used = (view.files.resolve_reference(use) for revision in revisions for use in revision.spec.task.files)
+        if any(file is not None and file.unpacked_bytes == SERVICE_BYTES_MAX for file in used):
+            hint = f"files that an older command has shipped count as the maximum: upgrade the command, or {hint}"
         raise SwarmError(
             ErrorCode.DENIED, f"with {subject}, the stacks of {user.name} would use {excess}", {"hint": hint}
         )

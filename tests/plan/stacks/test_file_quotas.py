@@ -80,6 +80,16 @@ def test_large_archive_of_undeclared_size_counts_as_the_largest(size_mib: int, u
     assert get_usage_mib(world) == usage_mib
 
 
+def test_refusal_of_an_undeclared_size_says_to_upgrade_the_command() -> None:
+    world, declared = set_quota(StackWorld(), 32), declare_site(2)
+    undeclared = evolve(declared, files=tuple(evolve(it, unpacked_bytes=0) for it in declared.files))
+    (problem,) = world.deploy(undeclared, author=AUTHOR).problems
+    assert "upgrade" in problem.hint
+    (problem,) = world.deploy(declare_site(7), author=AUTHOR).problems
+    assert "upgrade" not in problem.hint
+    assert world.ship(declared, author=AUTHOR).result is ReleaseResult.SUCCEEDED
+
+
 def test_archive_that_an_older_leader_stored_can_be_replaced_and_restored(monkeypatch: pytest.MonkeyPatch) -> None:
     world, declaration = set_quota(StackWorld(), 32), declare_site(2)
     with monkeypatch.context() as older_leader:
