@@ -47,6 +47,11 @@ class Mirror:
         return evolve(source, owner=min(owners)[2]) if source.owner and owners else source
 
 
+def fetch_mirror(node: ProjectNode, path: str, found: HostPath, directory: Path) -> Mirror:
+    """Copy a path into `directory`, if it is small. `found` is the result of its survey."""
+    return make_mirror(fetch_tree(node, path, found, has_checkout=False), path, directory)
+
+
 def fetch_tree(node: ProjectNode, path: str, found: HostPath, *, has_checkout: bool) -> HostPath:
     """Return a path with its files, if it could be shipped. `found` is the result of its survey.
 
