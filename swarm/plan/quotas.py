@@ -54,9 +54,11 @@ _TaskMeter: TypeAlias = Callable[[ServiceSpec], QuotaUsage]
 """A function that returns the usage of one task with a spec."""
 
 
-def compute_user_usage(view: StoreView, user: User) -> QuotaUsage:
-    """Return the resource usage of the user's stacks, including their files."""
-    tasks = _sum_task_usages(view, user, partial(_measure_task_with_files, view, ()))
+def compute_user_usage(view: StoreView, user: User, excluded_service: str = "") -> QuotaUsage:
+    """Return the resource usage of the user's stacks, including their files. Of the service named `excluded_service`,
+    count only the tasks that are stopping and the one-off tasks.
+    """
+    tasks = _sum_task_usages(view, user, partial(_measure_task_with_files, view, ()), (excluded_service,))
     return evolve(tasks, memory_bytes=tasks.memory_bytes + _measure_latest_versions(_list_owned_files(view, user)))
 
 
