@@ -16,7 +16,7 @@ IMPORT = re.compile(
     r"^ *(?:import (?P<module>\w+)|from (?P<source>\w+)[\w.]* import (?P<names>\([^)]*\)|.*))", re.MULTILINE
 )
 PRIVATE = re.compile(r"(?<![\w.])(?P<owner>\w+)(?:\.\w+)*?\.(?P<name>_\w+)")
-DOCUMENTED = {"_exit", "__members__", "__name__", "__doc__"}
+DOCUMENTED = {"_exit", "__members__", "__name__", "__doc__", "__excepthook__"}
 
 
 def find_private_names(source: str) -> Iterator[str]:
