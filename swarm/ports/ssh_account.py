@@ -33,7 +33,7 @@ from swarm.ports.storage.paths import NODE_FILE
 HOME_DIRECTORY = f"/etc/{LOGIN_ACCOUNT}"
 PROGRAM_TIMEOUT_S = 30.0
 """Seconds for `useradd` or `sshd -T`. The former waits up to 15 seconds for its lock."""
-_OWNER_PREFIX = "# Written by the swarm node in "
+_OWNER_PREFIX = "# Written by swarm; state-dir="
 _ID_RANGE = ("--key=SYS_UID_MIN=600", "--key=SYS_UID_MAX=899", "--key=SYS_GID_MIN=600", "--key=SYS_GID_MAX=899")
 """The IDs to choose from. The default begins at 999, which is the user of many database images."""
 
@@ -112,7 +112,7 @@ class SystemSshAccount:
     def _read_owner(self) -> str:
         """Return the state directory of the node that wrote the keys, or "" if there is none."""
         try:
-            return str(json.loads(self._read_lines()[0].removeprefix(_OWNER_PREFIX)))
+            return str(json.loads(self._read_lines()[0].partition("=")[2]))
         except (ValueError, IndexError):
             return ""
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import shlex
 
 MARKER = "swarm-tunnel-is-open"
-REVOKED_TEXT = "this key no longer has access"
 _COPY = "dd bs=65536"
 """A command that writes what it reads at once. The `cat` of uutils 0.8 (Ubuntu 26.04) uses splice(2) instead, which keeps
 sshd's pipe locked while it waits for the socket, so that sshd cannot read the bytes that are already there.
@@ -38,7 +37,7 @@ def render_login_shell(bash_path: str, keys_path: str, host: str, port: int) -> 
 #!{bash_path} -p
 PATH=/usr/bin:/bin
 refuse() {{ echo "$1" >&2; exit 1; }}
-[ "$1" = -c ] && grep -qsF -e "command=\\"$2\\"" {shlex.quote(keys_path)} || refuse '{REVOKED_TEXT}'
+[ "$1" = -c ] && grep -qsF -e "command=\\"$2\\"" {shlex.quote(keys_path)} || refuse 'this key no longer has access'
 [[ $SSH_ORIGINAL_COMMAND = *{MARKER}* ]] || refuse 'your key works, but this account has no shell: use `swarm login`'
 read -r -n 1024 || exit
 host={shlex.quote(host)} port={port}

@@ -32,7 +32,7 @@ from swarm.ports.network.net import DialError
 from swarm.ports.ssh_command import build_ssh_command
 from swarm.ports.ssh_processes import SshProcesses
 from swarm.ports.ssh_questions import Mailbox, Question, ask_user
-from swarm.ports.ssh_relay import MARKER, REVOKED_TEXT
+from swarm.ports.ssh_relay import MARKER
 from swarm.ports.ssh_relay import REMOTE_COMMAND as REMOTE_COMMAND
 
 TIMEOUT_S = 20.0
@@ -63,13 +63,11 @@ def _suggest_remedy(destination: Destination, problem: str) -> str:
     login = destination.format_login()
     if destination.user != LOGIN_ACCOUNT:
         remedy = f"make `{login} bash -c true` succeed, and run the command again"
-    elif "Permission denied" in problem or REVOKED_TEXT in problem:
-        remedy = (
-            f"`{login} -v` shows which keys you offer; an admin can add yours, and print a login command for the current "
-            "managers, with `swarm user invite NAME --ssh-key FILE`"
-        )
     else:
-        remedy = f"make `{login}` say that your key works, and run the command again"
+        remedy = (
+            f"`{login}` must say that your key works; an admin can add the key, and print a login command for the "
+            "current managers, with `swarm user invite NAME --ssh-key FILE`"
+        )
     if "Connection refused" in problem:
         remedy += (
             "; if earlier commands worked, a firewall may limit logins, as `ufw limit` does: wait 30 seconds, and share "

@@ -37,6 +37,6 @@ def test_purge_keeps_data_of_mounted_volume(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("owner", "stays"), [("/var/lib/swarm", False), ("/srv/other-node", True)])
 def test_purge_removes_only_its_own_nodes_ssh_keys(tmp_path: Path, owner: str, stays: bool) -> None:
     (keys := tmp_path / "etc/swarm-login/.ssh/authorized_keys").parent.mkdir(parents=True)
-    keys.write_text(f'# Written by the swarm node in "{owner}"\n')
+    keys.write_text(f'# Written by swarm; state-dir="{owner}"\n')
     purge(tmp_path)
     assert keys.exists() is stays

@@ -170,7 +170,7 @@ def login(
     address: Annotated[
         str,
         typer.Argument(
-            metavar="HOST:PORT", help="Address of any manager, or ssh://[USER@]HOST[:PORT],... to go through SSH"
+            metavar="HOST:PORT", help="Address of any manager, or a comma-separated list of ssh://[USER@]HOST[:PORT]"
         ),
     ],
     token: Annotated[
