@@ -40,6 +40,7 @@ BUDGETS_WORDS = {
 """Words as `wc -w` counts them, so code and table borders count too. The tests' anchors do not."""
 TOLERANCE = 1.05
 WARNINGS_MAX = 12
+RELEASE_WORDS_MAX = 600
 WITHOUT_BUDGET = {"commands", "benchmarks", "compose-coverage", "executors-guide", "glossary", "upgrade-notes"}
 
 
@@ -60,6 +61,11 @@ def test_every_page_has_a_budget() -> None:
 
 def test_every_guide_is_executed() -> None:
     assert {name for name in BUDGETS_WORDS if "/" not in name} == {"README", "tutorial", *GUIDES}
+
+
+def test_newest_release_has_a_short_changelog() -> None:
+    newest = (DOCS.parent / "CHANGELOG.md").read_text().split("\n## ")[1]
+    assert len(newest.split()) < RELEASE_WORDS_MAX, "move the details to docs/upgrade-notes.md"
 
 
 def test_manual_has_few_warnings() -> None:
