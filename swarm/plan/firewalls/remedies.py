@@ -92,8 +92,8 @@ def _build_firewalld_commands(zone: str, options: Sequence[str]) -> list[str]:
 
 def _build_nft_command(firewall: Firewall, match: str) -> str:
     if firewall.position:
-        return f"nft 'insert rule {firewall.name} position {firewall.position} {match} accept'"
-    return f"nft 'add rule {firewall.name} {match} accept'"
+        return f'nft "insert rule {firewall.name} position {firewall.position} {match} accept"'
+    return f'nft "add rule {firewall.name} {match} accept"'
 
 
 def _build_iptables_commands(firewall: Firewall, match: str) -> list[str]:
