@@ -169,7 +169,8 @@ async def upload(node: TransferProcess, image: LocalImage, upload_id: str, *reus
                 expect_success(await node.ask(transfer.WriteUpload(upload_id, layer, zlib.compress(chunk), is_last)))
         imported = expect_success(await node.ask(transfer.FinishUpload(upload_id, archive.config)))
     await node.ask(transfer.AbortUpload(upload_id))
-    assert (imported.id, imported.platform) == (image_id, image.platform)
+    # In the containerd store, the ID is the digest of the manifest, which the node has written itself.
+    assert imported.platform == image.platform and (image.has_manifest_id or imported.id == image.id)
     return len(missing), imported.digest
 
 
