@@ -218,3 +218,24 @@ def test_published_ports_reach_containers_with_engine_nftables_backend(wired: tu
         assert again.count("published ports of swarm") == 1
         run_scenario(server, "await plane.tear_down()")
         assert server.run("nft", "list", "table", "ip", "docker-bridges") == before
+
+
+def test_engine_that_restarts_with_nftables_is_noticed_at_once(wired: tuple[Space, Space]) -> None:
+    """A starting engine empties its table, and so drops new connections to the containers that have kept running."""
+    server, _ = wired
+    server.run("nft", "-f", "-", stdin=ENGINE)
+    scenario = """
+async def wait_for_news(command, timeout_s):
+    with trio.move_on_after(timeout_s) as waited:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(plane.wait_for_removal)
+            await trio.sleep(0.2)
+            run(command)
+    return not waited.cancelled_caught
+
+assert not await wait_for_news("nft flush chain ip docker-bridges in0", 1), "the engine often rewrites its other chains"
+assert await wait_for_news("nft flush table ip docker-bridges", 10)
+assert await plane.is_intact()
+"""
+    run_scenario(server, LEAD + scenario)
+    assert "published ports of swarm" in server.run("nft", "list", "table", "ip", "docker-bridges")

@@ -17,6 +17,8 @@ DOCKER_TABLE = "docker-bridges"
 """The name of the Docker Engine's nftables table in the `ip` family. Only rules in this table can let packets through
 to the engine's bridges.
 """
+DOCKER_FORWARD_CHAIN = "filter-FORWARD"
+"""The chain of that table that gets our rule. The engine empties it whenever it starts."""
 _RULE_COMMENT = "published ports of swarm"
 _FORWARD_CHAIN_PATTERN = re.compile(
     r"\tchain (\S+) \{ # handle \d+\n\t\ttype filter hook forward [^\n]*\n((?:\t\t[^\n]*\n)*)"

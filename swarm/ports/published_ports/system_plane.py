@@ -23,7 +23,7 @@ from swarm.model.states import PortProtocol
 from swarm.plan.networks.lost_peers import TcpConnection
 from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_nft_transaction
 from swarm.plan.published_ports.entries import PortKey, PortMapping
-from swarm.plan.published_ports.marks import build_ipv6_mark_rules
+from swarm.plan.published_ports.marks import DOCKER_FORWARD_CHAIN, DOCKER_TABLE, build_ipv6_mark_rules
 from swarm.plan.published_ports.rules import build_mesh_rules, build_mesh_teardown
 from swarm.plan.published_ports.stale_flows import LOCAL_ADDRESSES, FlowTarget, find_stale_flow_targets
 from swarm.ports import threads
@@ -245,7 +245,7 @@ class SystemDataPlane:
         await threads.run_sync(prompt_connections, connections)
 
     async def wait_for_removal(self) -> None:
-        """Wait for the removal of the table, and maintain the kernel settings and the filter in the meantime."""
+        """Wait for the removal of the table, or of our rule in the engine's. Meanwhile, maintain the settings and the filter."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_settings)
             nursery.start_soon(self._filters.run)
@@ -359,7 +359,7 @@ class SystemDataPlane:
 
 
 async def _wait_for_table_removal() -> None:
-    with suppress(OSError), NftTableWatcher(frozenset({MESH_TABLE_NAME})) as watcher:
+    with suppress(OSError), NftTableWatcher({MESH_TABLE_NAME}, {(DOCKER_TABLE, DOCKER_FORWARD_CHAIN)}) as watcher:
         await watcher.wait_for_removal()
         return
     await trio.sleep_forever()  # `is_intact` will detect the removal

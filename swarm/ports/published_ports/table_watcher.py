@@ -16,16 +16,20 @@ from swarm.ports.network import netlink
 from swarm.ports.network.netlink import TABLES, parse_attributes
 
 _NFTABLES_GROUP_MASK = 1 << 6
-_NFT_MSG_DELTABLE = TABLES << 8 | 2
-_TABLE_NAME_ATTRIBUTE = 1
+_NFT_MSG_DELTABLE, _NFT_MSG_DELRULE = TABLES << 8 | 2, TABLES << 8 | 8
+_TABLE_NAME_ATTRIBUTE, _CHAIN_NAME_ATTRIBUTE = 1, 2
 _RECEIVE_BUFFER_BYTES = 1 << 18
 
 
 class NftTableWatcher:
-    """A context manager that watches for table removals from the time that it is entered."""
+    """A context manager that watches for table removals from the time that it is entered.
 
-    def __init__(self, tables: AbstractSet[str]) -> None:
+    `chains` are pairs of a table and a chain, in which the removal of any rule counts too.
+    """
+
+    def __init__(self, tables: AbstractSet[str], chains: AbstractSet[tuple[str, str]] = frozenset()) -> None:
         self._names = {name.encode() + b"\0" for name in tables}
+        self._chains = {(table.encode() + b"\0", chain.encode() + b"\0") for table, chain in chains}
 
     def __enter__(self) -> NftTableWatcher:
         """Subscribe to notifications. Raise `OSError` if this process is not allowed to receive them."""
@@ -48,12 +52,13 @@ class NftTableWatcher:
                 if error.errno == errno.ENOBUFS:
                     return
                 raise
-            if self._contains_table_deletion(data):
+            if any(map(self._is_watched_removal, netlink.parse_messages(data))):
                 return
 
-    def _contains_table_deletion(self, data: bytes) -> bool:
-        return any(
-            message.kind == _NFT_MSG_DELTABLE
-            and parse_attributes(message.body).get(_TABLE_NAME_ATTRIBUTE) in self._names
-            for message in netlink.parse_messages(data)
-        )
+    def _is_watched_removal(self, message: netlink.NetlinkMessage) -> bool:
+        if message.kind == _NFT_MSG_DELTABLE:
+            return parse_attributes(message.body).get(_TABLE_NAME_ATTRIBUTE) in self._names
+        if message.kind == _NFT_MSG_DELRULE:
+            attributes = parse_attributes(message.body)
+            return (attributes.get(_TABLE_NAME_ATTRIBUTE), attributes.get(_CHAIN_NAME_ATTRIBUTE)) in self._chains
+        return False
