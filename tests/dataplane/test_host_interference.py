@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import subprocess
+import time
 from collections.abc import Iterator
 
 import pytest
 
+from swarm.executors.docker.engine_firewall import CHECK_INTERVAL_S
 from swarm.plan.networks.engine_rules import STAND_IN_TABLE
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE, build_busybox
@@ -120,6 +122,12 @@ def test_containers_connect_outward_after_a_flush(pair: Lab) -> None:
     assert not can_ping(pair, "db", CLIENT), "its network is internal"
     assert not can_ping(pair, "web", "172.17.0.2"), "networks are isolated from each other"
     wait_until(lambda: list_findings(pair, "runtime") == [("b", "systemctl restart docker")], "the doctor reports it")
+
+    # With nftables, the engine now creates its table again, but with only the chain that the new container needs.
+    host.docker("run", "--rm", TEST_IMAGE, "busybox", "true")
+    time.sleep(CHECK_INTERVAL_S + 2)
+    assert all(can_ping(pair, name, CLIENT) for name in PORTS)
+    assert not can_ping(pair, "web", "172.17.0.2"), "networks are still isolated from each other"
 
     host.stop()
     host.start()

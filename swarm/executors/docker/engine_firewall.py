@@ -19,12 +19,13 @@ from swarm.plan.networks.engine_rules import (
     TaskBridge,
     build_stand_in_rules,
     has_lost_rules,
+    is_engine_table_whole,
     parse_masqueraded_bridges,
 )
 from swarm.plan.published_ports.marks import DOCKER_TABLE
 from swarm.ports.network import netlink
 from swarm.ports.network.links import NetworkDevices
-from swarm.ports.network.tools import LinkError
+from swarm.ports.network.tools import LinkError, run_tool
 from swarm.ports.published_ports.other_firewalls import read_nat_rules
 from swarm.ports.published_ports.table_watcher import NftTableWatcher
 
@@ -86,7 +87,7 @@ class EngineFirewall:
         """Install, update or remove the stand-in table. May raise `ExecutorError` or `LinkError`."""
         # Read in this order, so that a network that is being created or removed does not seem to have lost its rules.
         networks = await self._engine.call(methodcaller("networks", filters={"driver": "bridge"}), is_read=True)
-        saved = None if netlink.has_table(DOCKER_TABLE) else await read_nat_rules()
+        saved = None if await _has_nftables_rules() else await read_nat_rules()
         devices = await self._links.list_devices()
         bridges = [bridge for bridge in list_task_bridges(networks) if bridge.device in devices]
         masqueraded = parse_masqueraded_bridges(saved or "")
@@ -123,6 +124,15 @@ def _allows_masquerading(options: Mapping[str, str]) -> bool:
 
 def _is_masqueraded_default_bridge(network: Mapping[str, Any]) -> bool:
     return bool(network["Name"] == "bridge" and (network.get("Options") or {}).get(_MASQUERADE_OPTION) == "true")
+
+
+async def _has_nftables_rules() -> bool:
+    """Return True if the engine uses nftables instead of iptables, and still has its rules there."""
+    if not netlink.has_table(DOCKER_TABLE):
+        return False
+    return is_engine_table_whole(
+        (await run_tool("nft", "list", "table", "ip", DOCKER_TABLE)).decode("utf-8", "replace")
+    )
 
 
 async def _wait_for_flush() -> None:

@@ -19,6 +19,7 @@ STAND_IN_TABLE = "swarm-engine"
 """The name of the `inet` table that holds the stand-in rules."""
 _SOURCE_NAT_PATTERN = re.compile(r"^-A \S+ .*! -o (\S+) .*-j (?:MASQUERADE|SNAT)\b", re.MULTILINE)
 _ENGINE_JUMP_PATTERN = re.compile(r"^-A PREROUTING .*-j DOCKER$", re.MULTILINE)
+_POSTROUTING_RULE_PATTERN = re.compile(r"^\t\ttype nat hook postrouting .*\n\t\t\S", re.MULTILINE)
 
 
 @frozen
@@ -34,6 +35,15 @@ class TaskBridge:
 def parse_masqueraded_bridges(saved: str) -> frozenset[str]:
     """Return the bridges whose outgoing packets are masqueraded, given the output of `iptables-save`."""
     return frozenset(_SOURCE_NAT_PATTERN.findall(saved))
+
+
+def is_engine_table_whole(listing: str) -> bool:
+    """Return True if `listing`, that of the engine's nftables table, has the rules that masquerade its bridges.
+
+    After a flush, the engine creates the table again for the next container or network, but only with the chains that
+    it changes. It writes the chain with the postrouting hook only together with all others.
+    """
+    return bool(_POSTROUTING_RULE_PATTERN.search(listing))
 
 
 def has_lost_rules(bridges: Iterable[TaskBridge], saved: str) -> bool:

@@ -7,7 +7,8 @@ import pytest
 from swarm.executors.docker.cluster_networks.config import BRIDGE_NAME_OPTION
 from swarm.executors.docker.engine_firewall import list_task_bridges
 from swarm.executors.docker.stack_bridges import LABEL_STACK_BRIDGE
-from swarm.plan.networks.engine_rules import TaskBridge, has_lost_rules
+from swarm.plan.networks.engine_rules import TaskBridge, has_lost_rules, is_engine_table_whole
+from tests.lab.network import new_space
 
 BRIDGES = (TaskBridge("docker0", "172.17.0.0/16"), TaskBridge("swarm-1", "10.64.0.0/16"))
 JUMP = "-A PREROUTING -m addrtype --dst-type LOCAL -j DOCKER\n"
@@ -26,6 +27,22 @@ DEFAULT, CLUSTER = (f"-A POSTROUTING -s {it.subnet} ! -o {it.device} -j MASQUERA
 )
 def test_lost_rules_are_told_from_a_deleted_one(saved: str, is_lost: bool) -> None:
     assert has_lost_rules(BRIDGES, saved) is is_lost
+
+
+@pytest.mark.needs("netns")
+def test_table_that_the_engine_has_partly_recreated_is_not_whole() -> None:
+    container = "chain raw-PREROUTING { type filter hook prerouting priority raw; ip daddr 172.17.0.2 drop; }"
+    network = "chain nat-postrouting-out__docker0 { masquerade; }"
+    base = "chain nat-POSTROUTING { type nat hook postrouting priority srcnat; jump nat-postrouting-out__docker0; }"
+    with new_space() as space:
+
+        def is_whole_after(commands: str) -> bool:
+            space.run("nft", "-f", "-", stdin=commands)
+            return is_engine_table_whole(space.run("nft", "list", "table", "ip", "docker-bridges"))
+
+        assert not is_whole_after(f"table ip docker-bridges {{\n{container}\n{network}\n}}")
+        assert is_whole_after(f"table ip docker-bridges {{\n{base}\n}}")
+        assert not is_whole_after("flush table ip docker-bridges")
 
 
 @pytest.mark.parametrize(
