@@ -156,6 +156,15 @@ def test_the_mark_of_the_routing_mesh_opens_the_ports_of_plain_processes(host: H
     assert [it.port for it in host.find([*marked, HTTP])] == [HTTP]
 
 
+def test_opening_a_routed_port_for_the_proxies_does_not_let_clients_bypass_them(host: Host) -> None:
+    routed = [InboundPort("tcp", 443, is_marked=True, is_hidden=True)]
+    host.run("iptables -A INPUT -p tcp --dport 443 -j DROP")
+    (denial,) = host.find(routed)
+    host.open_ports([denial])
+    assert host.find(routed) == []
+    assert not host.can_connect(STRANGER)
+
+
 @pytest.mark.parametrize(
     "command",
     [

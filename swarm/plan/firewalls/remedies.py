@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from swarm.model.addresses.published_ports import BACKEND_MARK_BASE, MARK_KIND_MASK, TUNNEL_DEVICES
+from swarm.model.addresses.published_ports import BACKEND_MARK_BASE, MARK_KIND_MASK, MESH_DEVICE_NAME, TUNNEL_DEVICES
 from swarm.plan.firewalls.facts import Firewall, FirewallKind, InboundPort
 
 MANUAL_SECTION = "docs/install.md#ports-and-firewalls"
@@ -35,16 +35,21 @@ def is_known_firewall(firewall: Firewall) -> bool:
 
 
 def build_port_commands(firewall: Firewall, ports: Sequence[InboundPort]) -> list[str]:
-    """Return the commands that open the ports to all clients."""
+    """Return the commands that open the ports to all clients. A hidden port is opened only to the routing mesh, or
+    clients could bypass the access rules of its routes.
+    """
     if not is_known_firewall(firewall):
         return []
-    if firewall.kind == FirewallKind.FIREWALLD:
-        added = dict.fromkeys(f"--add-port={port.number}/{port.protocol}" for port in ports)
-        return _build_firewalld_commands(firewall.name, list(added))
     commands = []
     if firewall.kind == FirewallKind.NFTABLES and any(port.is_marked for port in ports):
         commands.append(_build_nft_command(firewall, f"meta mark and {MARK_KIND_MASK:#x} == {BACKEND_MARK_BASE:#x}"))
         ports = [port for port in ports if not port.is_marked]
+    for port in [port for port in ports if port.is_hidden]:
+        commands += build_interface_commands(firewall, [MESH_DEVICE_NAME], port)
+    ports = [port for port in ports if not port.is_hidden]
+    if firewall.kind == FirewallKind.FIREWALLD and ports:
+        added = dict.fromkeys(f"--add-port={port.number}/{port.protocol}" for port in ports)
+        return commands + _build_firewalld_commands(firewall.name, list(added))
     for protocol in sorted({port.protocol for port in ports}):
         numbers = sorted({port.number for port in ports if port.protocol == protocol})
         for start in range(0, len(numbers), _MULTIPORT_PORTS_MAX):
@@ -55,7 +60,28 @@ def build_port_commands(firewall: Firewall, ports: Sequence[InboundPort]) -> lis
                 commands.append(_build_nft_command(firewall, f"{protocol} dport {{ {listed} }}"))
             else:
                 commands += _build_iptables_commands(firewall, f"-p {protocol} -m multiport --dports {listed}")
-    return commands
+    return list(dict.fromkeys(commands))
+
+
+def build_interface_commands(
+    firewall: Firewall, interfaces: Sequence[str], port: InboundPort | None = None
+) -> list[str]:
+    """Return the commands that admit the packets from these interfaces, to one port or to all. firewalld can only
+    trust a whole interface.
+    """
+    if not is_known_firewall(firewall):
+        return []
+    match firewall.kind:
+        case FirewallKind.UFW:
+            limit = f" to any port {port.number} proto {port.protocol}" if port else ""
+            return [_build_ufw_command(firewall, f"in on {name}{limit}") for name in interfaces]
+        case FirewallKind.FIREWALLD:
+            return _build_firewalld_commands("trusted", [f"--add-interface={name}" for name in interfaces])
+        case FirewallKind.NFTABLES:
+            limit = f" {port.protocol} dport {port.number}" if port else ""
+            return [_build_nft_command(firewall, f"iifname {name}{limit}") for name in interfaces]
+    limit = f" -p {port.protocol} --dport {port.number}" if port else ""
+    return [command for name in interfaces for command in _build_iptables_commands(firewall, f"-i {name}{limit}")]
 
 
 def build_node_commands(firewall: Firewall, hosts: Sequence[str]) -> list[str]:
@@ -67,7 +93,7 @@ def build_node_commands(firewall: Firewall, hosts: Sequence[str]) -> list[str]:
             return [_build_ufw_command(firewall, f"from {host}") for host in hosts]
         case FirewallKind.FIREWALLD:
             sources = _build_firewalld_commands("trusted", [f"--add-source={host}" for host in hosts])
-            return sources + _build_firewalld_commands("trusted", [f"--add-interface={it}" for it in TUNNEL_DEVICES])
+            return sources + build_interface_commands(firewall, TUNNEL_DEVICES)
         case FirewallKind.NFTABLES:
             return [_build_nft_command(firewall, f"{'ip6' if ':' in hosts[0] else 'ip'} saddr {{ {','.join(hosts)} }}")]
     return _build_iptables_commands(firewall, f"-s {','.join(hosts)}")

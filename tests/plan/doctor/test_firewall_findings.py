@@ -108,6 +108,19 @@ def test_the_ports_of_a_plain_process_are_checked_on_its_node() -> None:
 
 
 @pytest.mark.parametrize(
+    ("firewall", "command"),
+    [
+        (UFW, "ufw allow in on swarm-mesh to any port 8000 proto tcp"),
+        (Firewall(FirewallKind.FIREWALLD, "public"), "firewall-cmd --zone=trusted --add-interface=swarm-mesh"),
+    ],
+)
+def test_a_routed_port_is_opened_only_to_the_routing_mesh(firewall: Firewall, command: str) -> None:
+    routed = InboundPort("tcp", 8000, is_marked=True, is_hidden=True)
+    (finding,) = check_firewall(A, {routed: "web"}, [Denial(routed, firewall)], DEFAULTS, [])
+    assert finding.remedy.splitlines()[0] == command
+
+
+@pytest.mark.parametrize(
     "denial",
     [
         Denial(HTTPS, Firewall(FirewallKind.IPTABLES, "reboot; iptables")),
