@@ -143,7 +143,8 @@ def _admits_load_balancer(
     trusted = [] if service else _parse_networks(settings.trusted_proxies)
     admitted = [it for it in _parse_networks(denial.admitted) if it not in node_addresses]
     has_client = any(client not in node_addresses for client in _parse_networks(denial.clients))
-    return has_client or any(proxy.overlaps(it) for it in admitted for proxy in trusted)
+    is_local = any(proxy.is_loopback for proxy in trusted)  # A tunnel's client, or a web server on the node.
+    return has_client or is_local or any(proxy.overlaps(it) for it in admitted for proxy in trusted)
 
 
 def _describe_closure(

@@ -51,8 +51,9 @@ def check(*denials: Denial, settings: IngressSettings = DEFAULTS, node: Examined
         (("10.0.0.0/24",), (), ("10.0.0.9/32",), []),
         (("10.0.0.2/32",), (), ("10.0.0.0/24",), [False]),
         (("10.0.0.2/32", "192.0.2.7/32"), (), (), [True]),
+        ((), (), ("127.0.0.1/32",), []),
     ],
-    ids=["nobody", "the nodes", "a balancer connects", "a trusted proxy", "a node among the trusted", "another host"],
+    ids=["nobody", "nodes", "a balancer connects", "a trusted proxy", "a trusted node", "another host", "a tunnel"],
 )
 def test_closed_routes_are_a_problem_unless_a_load_balancer_may_pass(
     admitted: tuple[str, ...], clients: tuple[str, ...], proxies: tuple[str, ...], suggestions: list[bool]
