@@ -4,7 +4,7 @@ A firewall may be closed on purpose, so each denial is one of three cases:
 
 - It admits a load balancer: a trusted proxy, or a host that is no node and has just connected. Nothing is reported.
 - It keeps the clients of routes out, and admits at most the nodes. That is a problem.
-- It admits other hosts, or closes only IPv6, a published port or one that no route needs. That is a suggestion.
+- It admits other hosts or a VPN, or closes only IPv6, a published port or one that no route needs. That is a suggestion.
 """
 
 from __future__ import annotations
@@ -88,6 +88,7 @@ class _Closure:
     is_only_ipv6: bool
     others: tuple[str, ...]
     """The admitted ranges that contain no node."""
+    vpns: tuple[str, ...]
 
 
 def check_firewall(
@@ -112,12 +113,13 @@ def check_firewall(
         if port.is_ipv6 and (evolve(port, is_ipv6=False), denial.firewall) in closed:
             continue
         is_only_ipv6 = port.is_ipv6 and not has_ipv6_address
-        groups[_Closure(denial.firewall, check, port.is_hidden, is_only_ipv6, tuple(map(str, others)))].append(port)
+        closure = _Closure(denial.firewall, check, port.is_hidden, is_only_ipv6, tuple(map(str, others)), denial.vpns)
+        groups[closure].append(port)
     for closure, group in list(groups.items())[:FINDINGS_PER_NODE_MAX]:
         services = sorted({ports[port] for port in group} - {""})
         is_optional = not services and all(port.number in optional_ports for port in group)
         text = _describe_closure(closure, group, services, is_optional=is_optional)
-        may_be_intended = is_optional or closure.is_only_ipv6 or bool(closure.others)
+        may_be_intended = is_optional or closure.is_only_ipv6 or bool(closure.others or closure.vpns)
         is_suggestion = may_be_intended or closure.check is Check.PUBLISHED_PORT
         remedy = "\n".join(build_port_commands(closure.firewall, group))
         yield examined.make_finding(closure.check, text, remedy, is_suggestion=is_suggestion)
@@ -153,7 +155,8 @@ def _describe_closure(
     listed = format_list([f"{port.protocol.upper()} {port.number}" for port in ports])
     text = f"this node's firewall ({closure.firewall.kind}) closes {listed}"
     text += " for IPv6" if ports[0].is_ipv6 else ""
-    text += f" to all clients but {truncate_node_text(format_list(closure.others))}" if closure.others else ""
+    if admitted := [*(f"those on {name}" for name in closure.vpns), *closure.others]:
+        text += f" to all clients but {truncate_node_text(format_list(admitted))}"
     if closure.is_hidden:
         text += f", so the other nodes' proxies cannot reach {format_list(services)} here"
     elif services:
@@ -162,6 +165,8 @@ def _describe_closure(
         text += ", which only redirects to HTTPS and future routes need"
     elif closure.is_only_ipv6:
         text += ", so the hosts of routes must have no AAAA record for this node"
+    elif closure.vpns:
+        text += ", so routes are not public through this node"
     elif closure.others:
         text += "; if that is a load balancer, name the ports in its rule"
     else:

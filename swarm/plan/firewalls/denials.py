@@ -21,6 +21,8 @@ LOCAL_INTERFACE_PATTERN = re.compile(
     r"(docker|swarm-|virbr|lx[cd]br|incusbr|podman|cni|flannel|kube|br-[0-9a-f]{12}).*"
 )
 """Matches the interfaces that lead to containers and virtual machines, and not to clients."""
+_VPN_INTERFACE_PATTERN = re.compile(r"(tailscale|wg|wt|zt|tun|nebula).*")
+"""Matches the usual interfaces of Tailscale, WireGuard, NetBird, ZeroTier, OpenVPN and Nebula."""
 LISTED_RANGES_MAX = 32
 """The maximum number of admitted ranges, and of clients, in a denial."""
 _ZONE_CHAIN_PATTERN = re.compile(r"(?:filter_)?IN_(?!policy_|allow-host-ipv6)(.+)_deny")
@@ -50,31 +52,35 @@ class HostFirewalls:
         for port in ports:
             for name, version, filter in self._filters:
                 if version in (0, 6 if port.is_ipv6 else 4) and (found := self._find_refusal(filter, port)):
-                    packet, refusal = found
+                    packet, refusal, vpns = found
                     firewall = self._locate_rule(name, filter, packet, refusal)
                     admitted = tuple(map(str, refusal.admitted[:LISTED_RANGES_MAX]))
-                    yield Denial(port, firewall, admitted, self._list_clients(port, refusal.admitted))
+                    yield Denial(port, firewall, admitted, self._list_clients(port, refusal.admitted), vpns)
 
-    def _find_refusal(self, filter: Filter, port: InboundPort) -> tuple[Packet, Refusal] | None:
-        """Return a packet from outside and its refusal. An inner interface that is open admits the hosts of its subnets."""
+    def _find_refusal(self, filter: Filter, port: InboundPort) -> tuple[Packet, Refusal, tuple[str, ...]] | None:
+        """Return a packet from outside, its refusal, and the open VPNs. Another inner interface that is open admits the
+        hosts of its subnets.
+        """
         packet = Packet(port.protocol, port.number, MESH_DEVICE_NAME, (ip_network(MESH_SUBNET),))
         if port.is_marked:
             packet = evolve(packet, mark=BACKEND_MARK_BASE, is_translated=not port.is_ipv6)
         if port.is_hidden:
             refusal = find_refusal(filter, packet)
             is_denied = refusal and not any(map(packet.destinations[0].overlaps, refusal.admitted))
-            return (packet, evolve(refusal, admitted=())) if refusal and is_denied else None
-        found, admitted = None, list[Network]()
+            return (packet, evolve(refusal, admitted=()), ()) if refusal and is_denied else None
+        found, admitted, vpns = None, list[Network](), list[str]()
         for name, addresses in self._addresses.items():
             if own := [it for it in addresses if (it.version == 6) == port.is_ipv6]:
                 packet = evolve(packet, interface=name, destinations=tuple([ip_network(it.ip) for it in own]))
                 refusal = find_refusal(filter, packet)
                 if refusal is None and (name in self._outward or self._is_named(filter, packet)):
                     return None
+                if refusal is None and _VPN_INTERFACE_PATTERN.fullmatch(name):
+                    vpns.append(name)
                 admitted += refusal.admitted if refusal else [it.network for it in own]
                 if refusal and name in self._outward:
                     found = packet, refusal
-        return found and (found[0], evolve(found[1], admitted=tuple(dict.fromkeys(admitted))))
+        return found and (found[0], evolve(found[1], admitted=tuple(dict.fromkeys(admitted))), tuple(vpns))
 
     def _is_named(self, filter: Filter, packet: Packet) -> bool:
         """Return True if the packet is admitted because of its port. No rule names port 0."""

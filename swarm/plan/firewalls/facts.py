@@ -55,3 +55,5 @@ class Denial:
     """The ranges that are admitted to all ports. Usually these are the nodes."""
     clients: tuple[str, ...] = ()
     """The other hosts in those ranges that have connected within the last minute."""
+    vpns: tuple[str, ...] = ()
+    """The interfaces of VPNs that are admitted to all ports. Their addresses do not show who is behind them."""

@@ -63,6 +63,20 @@ def test_closed_routes_are_a_problem_unless_a_load_balancer_may_pass(
     assert all((it.check, it.on, it.remedy) == (Check.INGRESS, "a", "ufw allow 443/tcp") for it in findings)
 
 
+@pytest.mark.parametrize("address", ["10.0.0.1", "100.64.0.1"])
+@pytest.mark.parametrize("interface", ["tailscale0", "wg0", "eth1"])
+def test_a_site_that_only_a_vpn_reaches_is_no_problem(interface: str, address: str) -> None:
+    rules = ["*filter", ":INPUT DROP", f"-A INPUT -i {interface} -j ACCEPT", "COMMIT"]
+    lines = ["address 2: eth0 inet 10.0.0.1/24", f"address 3: {interface} inet 100.64.0.1/32", "route default dev eth0"]
+    denials = list(HostFirewalls("\n".join([*lines, *(f"iptables {it}" for it in rules)])).find_denials([HTTPS]))
+    node = examine("a", address)
+    (finding,) = check_firewall(node, {HTTPS: ""}, denials, DEFAULTS, list_node_addresses([node.node]))
+    if interface == "eth1":
+        assert finding.is_suggestion == (address == "10.0.0.1")
+    else:
+        assert finding.is_suggestion and f"to all clients but those on {interface}" in finding.text
+
+
 def test_ipv6_is_a_problem_only_on_a_node_that_is_known_by_it() -> None:
     assert [it.is_suggestion for it in check(Denial(HTTPS_6, UFW))] == [True]
     assert [it.is_suggestion for it in check(Denial(HTTPS, UFW), Denial(HTTPS_6, UFW))] == [False]
