@@ -11,8 +11,11 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
+from swarm.model.ids import NodeId
+from swarm.model.objects import Node, NodeStatus
+from swarm.plan.doctor.firewall_remedies import build_allow_commands, build_dns_commands
 from swarm.plan.firewalls.denials import HostFirewalls
-from swarm.plan.firewalls.facts import Denial, FirewallKind, InboundPort
+from swarm.plan.firewalls.facts import UNNAMED_PORTS, Denial, FirewallKind, InboundPort
 from swarm.plan.firewalls.remedies import build_node_commands, build_port_commands
 from swarm.ports.network.firewall_report import FIREWALL_SCRIPT
 from tests.lab.network import Space, new_space
@@ -181,6 +184,15 @@ def test_a_firewall_that_admits_only_a_load_balancer_denies_nothing(host: Host, 
     host.run(command)
     assert host.can_connect(BALANCER) and not host.can_connect(STRANGER)
     assert host.find() == []
+
+
+def test_doctor_opens_nftables_to_the_nodes_and_to_name_lookups(host: Host) -> None:
+    host.run("nft -f -", stdin=NFTABLES % "counter reject")
+    firewalls = host.find(UNNAMED_PORTS)
+    node = Node(NodeId("n"), status=NodeStatus(address=BALANCER))
+    host.run(build_allow_commands("-p tcp --dport 443", [node], firewalls=firewalls), build_dns_commands(firewalls))
+    assert host.can_connect(BALANCER) and not host.can_connect(STRANGER)
+    assert 'iifname "swarm-*" udp dport 53 accept' in host.run("nft list ruleset")
 
 
 def test_a_dormant_table_denies_nothing(host: Host) -> None:

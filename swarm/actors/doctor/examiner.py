@@ -35,7 +35,7 @@ from swarm.plan.doctor.facts import (
     ServiceDnsName,
     ServiceFacts,
 )
-from swarm.plan.firewalls.facts import Denial
+from swarm.plan.firewalls.facts import UNNAMED_PORTS, Denial, InboundPort
 from swarm.ports.network.tools import LinkError
 from swarm.ports.volumes.storage import PruneGuard, VolumeError
 from swarm.runtime.actor import Actor, handles
@@ -122,7 +122,9 @@ class Examiner(Actor):
         async with self._measurement_lock:
             machine = MachineFacts(disk_problem=f"the disk did not respond within {HOST_CHECK_TIMEOUT_S:g} s")
             reached: dict[str, str] = {}
+            firewalls: list[Denial] = []
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._check_firewall, UNNAMED_PORTS, firewalls)
                 for address in self._node.file.managers:
                     if address != self._node.file.advertise:
                         nursery.start_soon(self._probe_manager, address, reached)
@@ -142,6 +144,7 @@ class Examiner(Actor):
             certificate_until=Instant(validity.not_after),
             machine=machine,
             prunable_volumes=prunable,
+            firewalls=tuple(firewalls),
             missing_address=find_missing_address(self._node),
             managers=tuple([ManagerReachability(address, problem) for address, problem in sorted(reached.items())]),
             locked=tuple(
@@ -155,6 +158,10 @@ class Examiner(Actor):
             with trio.move_on_after(VOLUME_LIST_TIMEOUT_S), suppress(VolumeError):
                 return tuple(sorted(await self._prune_guard.list_prunable(), key=len)[:PRUNABLE_VOLUMES_MAX])
         return ()
+
+    async def _check_firewall(self, ports: Sequence[InboundPort], results: list[Denial]) -> None:
+        with trio.move_on_after(HOST_CHECK_TIMEOUT_S), suppress(LinkError):
+            results.extend(await self._node.ports.find_firewall_denials(ports))
 
     async def _probe_manager(self, address: str, results: dict[str, str]) -> None:
         results[address] = await self._node.ports.probe_connection(address)
@@ -261,14 +268,9 @@ class Examiner(Actor):
             return ""
 
         denials: list[Denial] = []
-
-        async def check_firewall() -> None:
-            with trio.move_on_after(HOST_CHECK_TIMEOUT_S), suppress(LinkError):
-                denials.extend(await ports.find_firewall_denials(request.inbound))
-
         async with self._measurement_lock, trio.open_nursery() as nursery:
             if request.inbound:
-                nursery.start_soon(check_firewall)
+                nursery.start_soon(self._check_firewall, request.inbound, denials)
             doors = await map_concurrently(request.doors, probe_port)
             names = await map_concurrently(request.names, probe_name)
             images = await map_concurrently(request.images, probe_image)

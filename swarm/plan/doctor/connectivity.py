@@ -11,13 +11,13 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from swarm.classes import frozen
-from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_MTU, TUNNEL_DEVICES, TUNNEL_PORTS
+from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_MTU, TUNNEL_PORTS
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId
 from swarm.model.states import Role
 from swarm.plan.conditions.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, TimedNodeFacts
-from swarm.plan.doctor.firewall_remedies import build_allow_commands, build_firewalld_trust_command
+from swarm.plan.doctor.firewall_remedies import build_allow_commands, build_tunnel_commands
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.formatting import format_list
 
@@ -105,7 +105,9 @@ def check_connectivity(
             yield Finding(check, problem, command, name, "" if on_manager else name, names)
 
     def build_open_ports_command(end: ExaminedNode, others: Sequence[ExaminedNode]) -> str:
-        return build_allow_commands(udp, [other.node for other in others], has_firewalld=end.has_firewalld)
+        return build_allow_commands(
+            udp, [other.node for other in others], has_firewalld=end.has_firewalld, firewalls=end.firewalls
+        )
 
     ports = ",".join(map(str, (*TUNNEL_PORTS, vxlan_port)))
     udp = f"-p udp -m multiport --dports {ports}"
@@ -173,9 +175,7 @@ def _describe_overload(nodes: Sequence[ExaminedNode]) -> str:
 
 
 def _build_tunnel_remedy(node: ExaminedNode) -> str:
-    if node.has_firewalld:
-        return build_firewalld_trust_command("interface", TUNNEL_DEVICES)
-    return f"iptables -I INPUT -i {TUNNEL_DEVICES[0][:-1]}+ -j ACCEPT"
+    return build_tunnel_commands(node.firewalls, has_firewalld=node.has_firewalld)
 
 
 def _list_unencrypted_peers(facts: ConnectivityFacts) -> Sequence[NodeId]:
@@ -225,5 +225,8 @@ def _build_manager_port_remedy(manager: ExaminedNode, clients: Sequence[Examined
     if CONNECTION_REFUSED_TEXT in problem:
         return f"swarm status; ss -ltnp sport = :{port}"
     return build_allow_commands(
-        f"-p tcp --dport {port}", [other.node for other in clients], has_firewalld=manager.has_firewalld
+        f"-p tcp --dport {port}",
+        [other.node for other in clients],
+        has_firewalld=manager.has_firewalld,
+        firewalls=manager.firewalls,
     )

@@ -214,6 +214,8 @@ class NodeFacts:
     """The `notes` that report an unresponsive runtime, as (runtime kind, note) pairs."""
     missing_address: MissingAddress | None = field(default=None, metadata=ungated("`notes` reports a lost address"))
     """Set if this is a manager whose host does not have the address that it advertises."""
+    firewalls: tuple[Denial, ...] = field(default=(), metadata=ungated("an older leader suggests iptables commands"))
+    """The denials of `UNNAMED_PORTS`, which show the host's firewalls that are closed by default."""
 
 
 @frozen

@@ -29,6 +29,7 @@ from swarm.plan.conditions.phrases import (
 )
 from swarm.plan.doctor.facts import READY_STATE, Check, ExaminationFailure, Finding, MachineFacts, TimedNodeFacts
 from swarm.plan.doctor.host_findings import check_host
+from swarm.plan.firewalls.facts import Denial
 
 CLOCK_SKEW_MAX_S = 1.0
 """The largest acceptable clock skew, in seconds. NTP keeps clocks within milliseconds, and a larger skew visibly
@@ -87,6 +88,11 @@ class ExaminedNode:
     def has_firewalld(self) -> bool:
         """True if ports on this node must be opened with `firewall-cmd`."""
         return isinstance(self.answer, TimedNodeFacts) and self.answer.facts.machine.has_firewalld
+
+    @property
+    def firewalls(self) -> tuple[Denial, ...]:
+        """The node's firewalls that are closed by default."""
+        return self.answer.facts.firewalls if isinstance(self.answer, TimedNodeFacts) else ()
 
     @property
     def load(self) -> float:

@@ -18,7 +18,7 @@ from swarm.model.reports.conditions import Effect
 from swarm.model.states import TaskState
 from swarm.plan.conditions.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.doctor.facts import Check, Finding, ProbeEndpoint, ServiceDnsName, ServiceFacts
-from swarm.plan.doctor.firewall_remedies import build_allow_commands
+from swarm.plan.doctor.firewall_remedies import LIST_IPTABLES_RULES_COMMAND, build_allow_commands, build_dns_commands
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.formatting import format_list
 
@@ -114,6 +114,7 @@ def check_services(
 ) -> Iterator[Finding]:
     """Yield the problems that clients of the services would encounter."""
     names = {examined.node.id: examined.name for examined in examined_nodes}
+    firewalls = {examined.node.id: examined.firewalls for examined in examined_nodes}
     yield from _check_published_ports(names, list(probes.values()), {port.published: port for port in ports})
     yield from _check_transfer_ports(examined_nodes, probes)
     for id, probe in probes.items():
@@ -122,7 +123,7 @@ def check_services(
         if broken:
             services = format_list([name.name for name, _ in broken])
             text = f"containers on this node cannot reach {services} by name: {truncate_node_text(broken[0][1])}"
-            remedy = "iptables -I INPUT -i swarm-+ -p udp --dport 53 -j ACCEPT\niptables -L INPUT -nv"
+            remedy = f"{build_dns_commands(firewalls[id])}\n{LIST_IPTABLES_RULES_COMMAND}"
             effect = Effect("node", node, f"cannot reach {services}")
             yield Finding(Check.NAME, text, remedy, node, on=node, effect=effect, service=broken[0][0].name)
         for image, error in zip(probe.images, probe.facts.images, strict=False):
@@ -145,14 +146,14 @@ def _check_transfer_ports(
         for id, probe in probes.items()
         for endpoint, error in zip(probe.transfers, probe.facts.doors[len(probe.doors) :], strict=False)
     )
-    remedies: dict[tuple[int, bool], str] = {}
+    remedies: dict[tuple[object, ...], str] = {}
     for client_node, endpoint, error in answers:
         if error:
             end = ends[endpoint.entry]
-            if (kind := (endpoint.port, end.has_firewalld)) not in remedies:
+            if (kind := (endpoint.port, end.has_firewalld, end.firewalls)) not in remedies:
                 nodes = [examined.node for examined in examined_nodes]
                 remedies[kind] = build_allow_commands(
-                    f"-p tcp --dport {endpoint.port}", nodes, has_firewalld=end.has_firewalld
+                    f"-p tcp --dport {endpoint.port}", nodes, has_firewalld=end.has_firewalld, firewalls=end.firewalls
                 )
             text = (
                 f"{client_node} cannot fetch images and volumes from this node: "

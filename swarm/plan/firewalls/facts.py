@@ -29,6 +29,10 @@ class InboundPort:
     """True if the clients are the other nodes' proxies, which connect through the routing mesh."""
 
 
+UNNAMED_PORTS = InboundPort("tcp", 0), InboundPort("tcp", 0, is_ipv6=True)
+"""A port that no rule names, in each family."""
+
+
 @frozen
 class Firewall:
     """A firewall, and the place in it for a rule that opens a port."""

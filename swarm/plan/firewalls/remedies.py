@@ -49,7 +49,7 @@ def build_port_commands(firewall: Firewall, ports: Sequence[InboundPort]) -> lis
     ports = [port for port in ports if not port.is_hidden]
     if firewall.kind == FirewallKind.FIREWALLD and ports:
         added = dict.fromkeys(f"--add-port={port.number}/{port.protocol}" for port in ports)
-        return commands + _build_firewalld_commands(firewall.name, list(added))
+        return commands + build_firewalld_commands(firewall.name, list(added))
     for protocol in sorted({port.protocol for port in ports}):
         numbers = sorted({port.number for port in ports if port.protocol == protocol})
         for start in range(0, len(numbers), _MULTIPORT_PORTS_MAX):
@@ -66,8 +66,8 @@ def build_port_commands(firewall: Firewall, ports: Sequence[InboundPort]) -> lis
 def build_interface_commands(
     firewall: Firewall, interfaces: Sequence[str], port: InboundPort | None = None
 ) -> list[str]:
-    """Return the commands that admit the packets from these interfaces, to one port or to all. firewalld can only
-    trust a whole interface.
+    """Return the commands that admit the packets from these interfaces, to one port or to all. A name that ends in
+    `+` is a prefix. firewalld can only trust a whole interface.
     """
     if not is_known_firewall(firewall):
         return []
@@ -76,27 +76,29 @@ def build_interface_commands(
             limit = f" to any port {port.number} proto {port.protocol}" if port else ""
             return [_build_ufw_command(firewall, f"in on {name}{limit}") for name in interfaces]
         case FirewallKind.FIREWALLD:
-            return _build_firewalld_commands("trusted", [f"--add-interface={name}" for name in interfaces])
+            return build_firewalld_commands("trusted", [f"--add-interface={name}" for name in interfaces])
         case FirewallKind.NFTABLES:
             limit = f" {port.protocol} dport {port.number}" if port else ""
-            return [_build_nft_command(firewall, f"iifname {name}{limit}") for name in interfaces]
+            return [_build_nft_command(firewall, f"iifname {name.replace('+', '*')}{limit}") for name in interfaces]
     limit = f" -p {port.protocol} --dport {port.number}" if port else ""
     return [command for name in interfaces for command in _build_iptables_commands(firewall, f"-i {name}{limit}")]
 
 
-def build_node_commands(firewall: Firewall, hosts: Sequence[str]) -> list[str]:
-    """Return the commands that admit these IP addresses, which must be of one family, to all ports."""
+def build_node_commands(firewall: Firewall, hosts: Sequence[str], packets: str = "") -> list[str]:
+    """Return the commands that admit these IP addresses, which must be of one family, to all ports. For plain
+    iptables, `packets` can narrow the rule with a match expression.
+    """
     if not hosts or not is_known_firewall(firewall):
         return []
     match firewall.kind:
         case FirewallKind.UFW:
             return [_build_ufw_command(firewall, f"from {host}") for host in hosts]
         case FirewallKind.FIREWALLD:
-            sources = _build_firewalld_commands("trusted", [f"--add-source={host}" for host in hosts])
+            sources = build_firewalld_commands("trusted", [f"--add-source={host}" for host in hosts])
             return sources + build_interface_commands(firewall, TUNNEL_DEVICES)
         case FirewallKind.NFTABLES:
             return [_build_nft_command(firewall, f"{'ip6' if ':' in hosts[0] else 'ip'} saddr {{ {','.join(hosts)} }}")]
-    return _build_iptables_commands(firewall, f"-s {','.join(hosts)}")
+    return _build_iptables_commands(firewall, f"{packets} -s {','.join(hosts)}".lstrip())
 
 
 def describe_persistence(firewall: Firewall) -> str:
@@ -112,7 +114,8 @@ def _build_ufw_command(firewall: Firewall, rule: str) -> str:
     return f"ufw {'prepend ' if firewall.position else ''}allow {rule}"
 
 
-def _build_firewalld_commands(zone: str, options: Sequence[str]) -> list[str]:
+def build_firewalld_commands(zone: str, options: Sequence[str]) -> list[str]:
+    """Return the commands that change a zone of the running firewalld, and then its saved configuration."""
     return [" ".join([command, f"--zone={zone}", *options]) for command in ("firewall-cmd", "firewall-cmd --permanent")]
 
 
@@ -123,7 +126,7 @@ def _build_nft_command(firewall: Firewall, match: str) -> str:
 
 
 def _build_iptables_commands(firewall: Firewall, match: str) -> list[str]:
-    place = f"-I INPUT {firewall.position}" if firewall.position else "-A INPUT"
+    place = {0: "-A INPUT", 1: "-I INPUT"}.get(firewall.position, f"-I INPUT {firewall.position}")
     commands = [f"{firewall.name} {place} {match} -j ACCEPT"]
     if firewall.file:
         commands.append(f"sed -i --follow-symlinks '{firewall.line}i -A INPUT {match} -j ACCEPT' {firewall.file}")

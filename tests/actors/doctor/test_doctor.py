@@ -24,6 +24,7 @@ from swarm.model.specs import (
 from swarm.model.states import Availability, PublishMode, Role
 from swarm.plan.conditions.rules import RECOVERY_HOLD_S
 from swarm.plan.doctor.facts import Check, KernelTable, KernelTableName, MachineFacts
+from swarm.plan.firewalls.facts import Denial, Firewall, InboundPort
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import draw_faults, heal, pick_manager
@@ -168,7 +169,19 @@ def test_published_port_closed_on_one_node_is_attributed_to_that_node() -> None:
     assert run_world("doctor and a dead port", story).violations == []
 
 
-def test_closed_transfer_port_is_detected_on_a_node_with_images() -> None:
+@pytest.mark.parametrize(
+    ("firewall", "remedy"), [("", "iptables -I INPUT -p tcp --dport 4243 -s "), ("ufw", "ufw prepend allow from ")]
+)
+def test_closed_transfer_port_is_detected_on_a_node_with_images(
+    monkeypatch: pytest.MonkeyPatch, firewall: str, remedy: str
+) -> None:
+    async def deny_all(_self: object, ports: list[InboundPort]) -> tuple[Denial, ...]:
+        return tuple([Denial(port, Firewall(firewall)) for port in ports if firewall])
+
+    monkeypatch.setattr("swarm.testing.sim.ports.SimPorts.find_firewall_denials", deny_all)
+    if firewall:  # The addresses of simulated nodes are host names.
+        monkeypatch.setattr("swarm.plan.doctor.firewall_remedies.get_node_address", lambda _: "10.0.0.1")
+
     async def story(world: World) -> None:
         world.executors = make_sharing_executors(world)
         await world.boot(managers=3, workers=1)
@@ -181,7 +194,7 @@ def test_closed_transfer_port_is_detected_on_a_node_with_images() -> None:
         world.network.closed.add(f"{name}:4243")
         (finding,) = (await examine(world, "m2")).findings
         assert (finding.check, finding.on, finding.is_suggestion) == (Check.TRANSFER_PORT, name, True)
-        assert finding.remedy.startswith("iptables -I INPUT -p tcp --dport 4243 -s ")
+        assert finding.remedy.startswith(remedy)
 
     assert run_world("doctor and the port for images", story).violations == []
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import combinations
 
+import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
@@ -23,6 +24,7 @@ from swarm.plan.doctor.facts import (
     TimedNodeFacts,
 )
 from swarm.plan.doctor.node_findings import ExaminedNode
+from swarm.plan.firewalls.facts import UNNAMED_PORTS, Denial, Firewall
 
 NOW = Instant(1_800_000_000.0)
 FACTS = NodeFacts(NOW, NOW, "1.0", "ready")
@@ -74,7 +76,7 @@ def test_each_kind_of_connectivity_failure_has_a_remedy() -> None:
     opened = "iptables -I INPUT -p udp -m multiport --dports 4242,4243,4790 -s 10.0.1.2,10.0.1.3 -j ACCEPT"
     assert remedies(ConnectivityFacts(unencrypted=(two, three))) == [(Check.TUNNEL, opened)]
     assert remedies(ConnectivityFacts(stuck=(two, three))) == [
-        (Check.TUNNEL, "iptables -I INPUT -i swarm-wg+ -j ACCEPT")
+        (Check.TUNNEL, "iptables -I INPUT -i swarm-wg0 -j ACCEPT\niptables -I INPUT -i swarm-wg1 -j ACCEPT")
     ]
     assert remedies(ConnectivityFacts(silent=(two, three), unencrypted=(two,))) == [(Check.PACKETS, opened)]
     short = ConnectivityFacts(short=(PathSizeLimit(two, 1280), PathSizeLimit(three, 1200)))
@@ -106,12 +108,17 @@ def test_remedies_use_firewall_cmd_on_firewalld_hosts() -> None:
     nodes = [node("m1"), node("w1", closed), node("w2", closed)]
     nodes[0] = evolve(nodes[0], answer=TimedNodeFacts(facts, NOW, NOW))
     ids = (NodeId("w1"), NodeId("w2"))
-    opened = "firewall-cmd --zone=trusted --add-source=10.0.1.1 --add-source=10.0.1.2"
+    sources, tunnels = (
+        "--add-source=10.0.1.1 --add-source=10.0.1.2",
+        "--add-interface=swarm-wg0 --add-interface=swarm-wg1",
+    )
+    trust = "firewall-cmd --zone=trusted {0}\nfirewall-cmd --permanent --zone=trusted {0}".format
+    opened = f"{trust(sources)}\n{trust(tunnels)}"
     for tried in (ConnectivityFacts(silent=ids), ConnectivityFacts(unencrypted=ids)):
         (finding,) = check_connectivity(nodes, {NodeId("m1"): tried})
         assert finding.remedy == opened
     (finding,) = check_connectivity(nodes, {NodeId("m1"): ConnectivityFacts(stuck=ids)})
-    assert finding.remedy == "firewall-cmd --zone=trusted --add-interface=swarm-wg0 --add-interface=swarm-wg1"
+    assert finding.remedy == trust(tunnels)
     (finding,) = check_manager_ports(nodes)
     assert finding.remedy == opened
     both = [
@@ -120,6 +127,30 @@ def test_remedies_use_firewall_cmd_on_firewalld_hosts() -> None:
         )
     ]
     assert [finding.remedy.split()[0] for finding in both] == ["firewall-cmd", "iptables", "iptables"]
+
+
+@pytest.mark.parametrize(
+    ("firewall", "for_nodes", "for_tunnel"),
+    [
+        (Firewall("ufw"), "ufw prepend allow from 10.0.1.1", "ufw prepend allow in on swarm-wg0"),
+        (
+            Firewall("nftables", "inet filter input"),
+            'nft "add rule inet filter input ip saddr { 10.0.1.1,10.0.1.2 } accept" # add the rule to /etc/nftables.conf',
+            'nft "add rule inet filter input iifname swarm-wg0 accept" # add the rule to /etc/nftables.conf',
+        ),
+        (Firewall("nftables", "inet; reboot"), "iptables -I INPUT -p ", "iptables -I INPUT -i swarm-wg0"),
+    ],
+    ids=["ufw", "nftables", "forged"],
+)
+def test_remedies_are_for_the_firewall_of_the_node(firewall: Firewall, for_nodes: str, for_tunnel: str) -> None:
+    closed, ids = ("10.0.0.1", "no answer"), (NodeId("w1"), NodeId("w2"))
+    facts = evolve(FACTS, firewalls=tuple([Denial(port, firewall) for port in UNNAMED_PORTS]))
+    nodes = [evolve(node("m1"), answer=TimedNodeFacts(facts, NOW, NOW)), node("w1", closed), node("w2", closed)]
+    (packets,) = check_connectivity(nodes, {NodeId("m1"): ConnectivityFacts(silent=ids)})
+    (tunnel,) = check_connectivity(nodes, {NodeId("m1"): ConnectivityFacts(stuck=ids)})
+    (manager,) = check_manager_ports(nodes)
+    assert packets.remedy.startswith(for_nodes) and manager.remedy.startswith(for_nodes)
+    assert tunnel.remedy.startswith(for_tunnel) and tunnel.remedy.count("swarm-wg1") == 1
 
 
 def test_port_blocked_everywhere_gives_all_nodes_the_same_finding() -> None:
