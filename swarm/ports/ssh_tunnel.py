@@ -201,6 +201,8 @@ class Tunnel:
         stream: int = subprocess.DEVNULL,
     ) -> _Outcome:
         """Run `ssh`, and answer its questions until it is ready or ends. `stream` is its standard input and output."""
+        if self.destination.user == LOGIN_ACCOUNT:  # It has no password, but sshd would ask for one.
+            options = (*options, "-oPreferredAuthentications=publickey")
         command = [*build_ssh_command(self.destination, *options, *_OPTIONS), *filter(None, [remote_command])]
         with tempfile.TemporaryFile() as errors, closing(Mailbox(self._processes.make_path())) as mailbox:
             process = self._processes.start(command, mailbox.path, stream, stream, errors)
