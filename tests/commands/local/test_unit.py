@@ -47,6 +47,12 @@ def test_watchdog_waits_for_a_drill(monkeypatch: pytest.MonkeyPatch, value: str,
     assert [int(text.partition("WATCHDOG_USEC=")[2]) / 1e6 for text in sent] == pytest.approx(expected, abs=30)
 
 
+@pytest.mark.parametrize("remover", ["docs/install.md", "packaging/debian/postrm"])
+def test_uninstalling_deletes_the_exemption_from_needrestart(remover: str) -> None:
+    lines = (Path(__file__).parents[3] / remover).read_text().splitlines()
+    assert any(line.lstrip().startswith("rm ") and "/etc/needrestart/conf.d/trio-swarm.conf" in line for line in lines)
+
+
 def test_unit_exempts_the_node_from_needrestart_unless_the_owner_has_decided(tmp_path: Path) -> None:
     line = parse_unit_settings(render_unit(("swarm",), Path("/n"), is_system_unit=True))["ExecStartPre"]
     command = shlex.split(line.removeprefix("-").replace("$$", "$").replace("/etc/", f"{tmp_path}/"))
