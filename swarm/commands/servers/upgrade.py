@@ -24,7 +24,6 @@ from swarm.commands.servers.members import Cluster, Member, open_cluster, read_s
 from swarm.commands.servers.rolling import ELECTION_TIMEOUT_S, Restart, ServiceChecks, roll, wait_for_return
 from swarm.commands.servers.session import Server, StepFailed, for_each, raise_failures, run_session
 from swarm.commands.servers.unlocking import Unlocker
-from swarm.commands.servers.upgrade_backup import retrieve_backups
 from swarm.model.errors import SwarmError
 from swarm.model.failover_delay import RAISED_DELAY_S
 from swarm.model.holds import parse_hold
@@ -58,7 +57,6 @@ _CHANGE_TEXTS = {
     Change.UNDO: "restart with the previous program",
     Change.END_HOLD: "restart without the hold",
 }
-_LAST_FINALIZING_STEP = "delete the previous program on each server, and move the backup to this machine, encrypted"
 _EARLIER_UPGRADE_NOTE = (
     "the last upgrade is not finalized, so --undo returns to the program from before it, and no new backup is taken"
 )
@@ -130,7 +128,7 @@ def undo(context: Context, options: UpgradeOptions) -> None:
 
 
 def finalize(context: Context, options: UpgradeOptions, is_confirmed: bool) -> None:
-    """End the hold, delete the previous program, and move the backup off the servers."""
+    """End the hold, and delete the previous program."""
     _show(context, run_session(partial(run_finalize, options, is_confirmed)))
 
 
@@ -262,7 +260,6 @@ async def run_undo(options: UpgradeOptions) -> _Outcome:
         await for_each(cluster.servers, partial(_clean_up_after_undo, printed))
         if missing := _list_unreached(cluster, await cluster.read_state()):
             raise_failures([refuse("the upgrade is undone only on the servers that were reached", ""), *missing])
-        await retrieve_backups(cluster.servers)
         return _Outcome(report, ("the upgrade is undone" + (f", except on {staying}" if staying else ""),))
 
 
@@ -315,7 +312,7 @@ async def run_finalize(options: UpgradeOptions, is_confirmed: bool) -> _Outcome:
         report = _build_report(cluster, survey)
         is_open = any(node.is_in_upgrade for node in survey.nodes)
         if options.is_plan and is_open:
-            return _Outcome(report, (*_describe_restarts(report), _LAST_FINALIZING_STEP))
+            return _Outcome(report, (*_describe_restarts(report), "delete the previous program on each server"))
         if is_open:
             await for_each(cluster.servers, lambda server: server.run(steps.WRITE_MARK, steps.MARK_PATH, ""))
         if not options.is_plan:
@@ -325,7 +322,6 @@ async def run_finalize(options: UpgradeOptions, is_confirmed: bool) -> _Outcome:
             await for_each(cluster.servers, programs.discard_previous)
         if not options.is_plan:
             await for_each(cluster.servers, lambda server: server.run(steps.REMOVE_MARK, steps.MARK_PATH))
-            await retrieve_backups(cluster.servers)
         for server in cluster.servers:
             server.show("done")
         return _Outcome(report, ("the upgrade is final" if is_open else "there is no upgrade left to finalize",))

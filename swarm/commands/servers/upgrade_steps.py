@@ -52,13 +52,6 @@ fi
     timeout_s=700.0,
 )
 """Argument: the path. Input: the unlock key, if any. It encrypts the backup, which would otherwise defeat autolock."""
-READ_BACKUP = Step(
-    "fetching the backup",
-    '[ -e "$1" ] || exit 0; wc -c <"$1" && tail -c "+$2" "$1" | head -c "$3" | base64',
-    timeout_s=600.0,
-)
-"""Arguments: the path, the first byte from 1, and a length. Prints the file's size, and then that part in base64."""
-REMOVE_BACKUP = Step("deleting the backup", _REMOVE)
 
 ACTIVATE = add_unlocking(program_steps.ACTIVATE)
 REVERT = add_unlocking(program_steps.REVERT)

@@ -11,7 +11,6 @@ from swarm.ca.certificates import CERTIFICATE_BACKDATE_S, Validity
 from swarm.ca.renewal import compute_renewal_time
 from swarm.classes import frozen
 from swarm.model.addresses.published_ports import USERSPACE_TUNNEL_PLUGIN
-from swarm.model.holds import FINALIZE_COMMAND
 from swarm.model.ids import Instant, NodeId
 from swarm.model.node_offers import iter_missing_features
 from swarm.model.node_versions import describe_pending_restart, make_version_key
@@ -203,10 +202,11 @@ def _check_upgrade_backup(node: str, machine: MachineFacts, *, is_locked: bool) 
     """Yield a finding for a backup that an upgrade has left behind, or that defeats autolock."""
     defeats_autolock = is_locked and machine.has_plain_backup
     if machine.has_leftover_backup or defeats_autolock:
-        text = "the backup from before an upgrade, which has the cluster's keys and secrets, is still in /var/backups/swarm"
+        text = "this node still has the backup from before an upgrade, with the cluster's keys and secrets of that time"
         text += "; it is not encrypted, which defeats autolock" if defeats_autolock else ""
-        text += ". Finalizing, even again, moves it to the workstation"
-        yield Finding(Check.BACKUP, text, FINALIZE_COMMAND, node, is_suggestion=not defeats_autolock)
+        text += ". Delete it, but first copy it to a safe place if you may need a downgrade"
+        remedy = "rm /var/backups/swarm/before-upgrade.backup"
+        yield Finding(Check.BACKUP, text, remedy, node, on=node, is_suggestion=not defeats_autolock)
 
 
 def _check_capabilities(examined_node: ExaminedNode) -> Iterator[Finding]:

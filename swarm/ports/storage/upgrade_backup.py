@@ -1,4 +1,4 @@
-"""Examines and encrypts the backup that `swarm cluster upgrade` keeps on a manager during an upgrade. The calls block."""
+"""Examines and encrypts the backup that `swarm cluster upgrade` leaves on a manager. The calls block."""
 
 from __future__ import annotations
 
@@ -26,12 +26,8 @@ def encrypt_upgrade_backup(state_dir: Path, passphrase: str) -> bool:
     header = read_upgrade_backup_header(state_dir)
     if header is None or header.sealed:
         return False
-    disk.replace_bytes(UPGRADE_BACKUP_PATH, encrypt_backup(disk.read_bytes(UPGRADE_BACKUP_PATH), passphrase))
-    return True
-
-
-def encrypt_backup(data: bytes, passphrase: str) -> bytes:
-    """Return the encrypted form of an unencrypted backup file. Raises BackupError."""
-    header, body = backup.decode(data, "")
+    _, body = backup.decode(disk.read_bytes(UPGRADE_BACKUP_PATH), "")
     random = SystemEntropy().bytes(backup.SALT_BYTES + backup.NONCE_BYTES)
-    return backup.encode(header.cluster_id, header.index, header.created_at, body, passphrase, random)
+    data = backup.encode(header.cluster_id, header.index, header.created_at, body, passphrase, random)
+    disk.replace_bytes(UPGRADE_BACKUP_PATH, data)
+    return True

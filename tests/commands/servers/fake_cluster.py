@@ -7,15 +7,13 @@ failover delay while a daemon restarts.
 
 from __future__ import annotations
 
-import base64
 import json
-from functools import cache, partial
+from functools import partial
 
 import trio
 import trio.testing
 from attrs import define, field
 
-from swarm.ca import backup
 from swarm.commands.servers import machines, members, program, rolling, session, unlocking, upgrade, upgrade_steps
 from swarm.commands.servers.session import Step
 from swarm.model.states import Role
@@ -25,11 +23,6 @@ from swarm.ports.ssh import Result, ShellError, ShellFailure
 
 START_S = 4.0
 KEY = "SWMKEY-1-secret"
-
-
-@cache
-def make_backup(passphrase: str) -> bytes:
-    return backup.encode("cluster", 1, 0, b"the secrets", passphrase, bytes(backup.SALT_BYTES + backup.NONCE_BYTES))
 
 
 def make_program(digest: str, protocol: int, can_hold: bool = True) -> Program:
@@ -170,9 +163,6 @@ class FakeCluster:
         if script == upgrade_steps.READ_TRACES.script:
             traces = zip(("hold", "marked", "undone", "progress"), map(machine.files.get, arguments), strict=True)
             return Result(0, "".join(f"{name}={value}\n" for name, value in traces if value is not None))
-        if script == upgrade_steps.READ_BACKUP.script:
-            data, start = machine.files.get(arguments[0], b""), int(arguments[1]) - 1
-            return Result(0, f"{len(data)}\n{base64.b64encode(data[start : start + int(arguments[2])]).decode()}")
         if script == machines.PROBE.script:
             return Result(0, str(int(self.now)))
         if script == rolling.FIND_RESTIC.script:
@@ -216,7 +206,7 @@ class FakeCluster:
                 it.previous = it.staged = None
             return script
         if script in (steps.WRITE_HOLD.script, steps.BACK_UP.script):
-            it.files[arguments[0]] = arguments[1] if arguments[1:] else make_backup(key)
+            it.files[arguments[0]] = arguments[1] if arguments[1:] else key
             return f"write {arguments[0]}"
         if script == steps.REMOVE_HOLD.script:
             it.files.pop(arguments[0], None)

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import itertools
-import re
 from contextlib import suppress
-from hashlib import sha256
 
 import pytest
 from attrs import evolve
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from swarm.ca import backup
-from swarm.commands.servers import inventory, rolling, upgrade_backup
+from swarm.commands.servers import inventory, rolling
 from swarm.commands.servers.upgrade_steps import BACKUP_PATH, HOLD_PATH, MARK_PATH
 from swarm.model.errors import SwarmError
 from swarm.model.failover_delay import DELAY_LABEL, RENEWAL_LABEL
@@ -27,7 +24,6 @@ from tests.commands.servers.fake_cluster import (
     OLD,
     FakeCluster,
     Machine,
-    make_backup,
     make_program,
     make_service,
 )
@@ -41,7 +37,6 @@ def _use_empty_home(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("SWARM_CONTEXT", raising=False)
-    monkeypatch.setattr(backup, "_derive_key", lambda _, passphrase: sha256(passphrase.encode()).digest())  # for speed
 
 
 @pytest.fixture
@@ -198,47 +193,21 @@ def test_an_undo_fails_if_the_nodes_run_from_an_unknown_installation(cluster):
     assert "no upgrade to undo" in refuse(cluster, "undo")
 
 
-def list_backups(cluster) -> list[str]:
-    return [machine.name for machine in cluster.nodes if BACKUP_PATH in machine.files]
-
-
 @pytest.mark.parametrize("command", ["undo", "finalize"])
-@pytest.mark.parametrize("chunk_bytes", [50, len(make_backup(""))])
-def test_the_backup_moves_to_the_client_encrypted(cluster, tmp_path, capsys, monkeypatch, command, chunk_bytes):
-    monkeypatch.setattr(upgrade_backup, "CHUNK_BYTES", chunk_bytes)
+def test_the_backup_stays_on_the_manager_when_the_upgrade_ends(cluster, capsys, command):
+    """A downgrade needs it. The client may be a CI runner, whose files are discarded and whose output many can read."""
     cluster.run("upgrade")
-    cluster.run(command, is_plan=True)
-    assert list_backups(cluster) == ["m1"]
+    capsys.readouterr()
     cluster.run(command)
-    (copy,) = (tmp_path / "swarm/backups").iterdir()
-    (passphrase,) = re.findall(rf"{copy} .*: (\w+)$", capsys.readouterr().err, re.MULTILINE)
-    assert list_backups(cluster) == [] and b"the secrets" not in copy.read_bytes()
-    assert backup.decode(copy.read_bytes(), passphrase)[1] == b"the secrets"
-
-
-def test_finalizing_again_moves_the_backup_that_an_earlier_release_left(cluster, tmp_path):
-    cluster.machines["w1"].files[BACKUP_PATH] = make_backup(KEY)
-    cluster.run("finalize")
-    assert [path.read_bytes() for path in (tmp_path / "swarm/backups").iterdir()] == [make_backup(KEY)]
-    assert list_backups(cluster) == cluster.restarts == []
-
-
-@pytest.mark.parametrize("is_damaged", [False, True], ids=["unwritable", "damaged"])
-def test_a_backup_that_cannot_be_saved_stays(cluster, tmp_path, capsys, is_damaged):
-    cluster.run("upgrade")
-    if is_damaged:
-        cluster.machines["m1"].files[BACKUP_PATH] += b"x"
-    else:
-        (tmp_path / "swarm/backups").touch()
-    cluster.run("finalize")
-    assert list_backups(cluster) == ["m1"] and f"warning: cannot move m1:{BACKUP_PATH}" in capsys.readouterr().err
+    assert BACKUP_PATH in cluster.machines["m1"].files
+    assert "passphrase" not in "".join(capsys.readouterr())
 
 
 def test_the_last_release_erases_what_an_undo_leaves_behind(cluster):
     """After its `swarm leave`, any other entry in the state directory would keep it from joining or restoring."""
     cluster.run("upgrade")
     cluster.run("undo")
-    left = {path for machine in cluster.nodes for path in machine.files}
+    left = {path for machine in cluster.nodes for path in machine.files} - {BACKUP_PATH}
     assert left and all(path.startswith("/var/lib/swarm/pki/") for path in left)
 
 
@@ -284,7 +253,7 @@ def test_one_or_two_managers_are_upgraded_with_a_note(monkeypatch, capsys, names
     cluster.run("upgrade")
     assert describe(cluster) == HELD and not cluster.violations
     assert "accepts no changes" in capsys.readouterr().err
-    assert cluster.machines["m1"].files[BACKUP_PATH] == make_backup(KEY)
+    assert cluster.machines["m1"].files[BACKUP_PATH] == KEY
 
 
 def test_no_manager_restarts_once_another_has_failed(cluster):

@@ -15,7 +15,6 @@ from contextlib import suppress
 
 import pytest
 
-from swarm.ca.backup import parse_header
 from swarm.commands.servers.upgrade_steps import BACKUP_PATH, HOLD_PATH, MARK_PATH, PROGRESS_PATH
 from swarm.model.features import VERSION
 from tests.lab.servers import CLIENT_NEEDS, SshLab
@@ -100,9 +99,7 @@ def check_finalize(lab: SshLab, steps: str) -> None:
     run_with_kills(lab, steps, "--finalize")
     check_cluster(lab, VERSION, is_new=True, is_held=False)
     assert list_tasks(lab) == tasks
-    lab["m1"].run(f"test ! -e {BACKUP_PATH}")
-    copies = list(lab.home.glob(".config/swarm/backups/*.backup"))
-    assert copies and all(parse_header(copy.read_bytes()).sealed for copy in copies)
+    lab["m1"].run(f"test -s {BACKUP_PATH}")
 
 
 def test_killed_upgrade_continues(lab: SshLab) -> None:

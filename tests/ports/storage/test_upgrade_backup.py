@@ -14,7 +14,7 @@ from swarm.ca.unlock_key import format_unlock_key
 from swarm.model.objects import ManagerLock
 from swarm.plan.doctor.node_findings import _check_upgrade_backup
 from swarm.ports.storage import upgrade_backup
-from swarm.ports.storage.paths import HELD_VERSION_FILE
+from swarm.ports.storage.paths import HELD_VERSION_FILE, UPGRADE_BACKUP_PATH
 from swarm.ports.system.checkup import collect_machine_facts
 
 PLAIN = backup.encode("cluster", 1, 0, b"the secrets", "", bytes(backup.SALT_BYTES + backup.NONCE_BYTES))
@@ -48,7 +48,8 @@ def test_autolock_encrypts_the_backup_of_its_own_node_once(file: Path, tmp_path:
 
 def test_doctor_names_a_backup_that_is_left_over_or_defeats_autolock(file: Path, tmp_path: Path) -> None:
     def list_suggestions(*, is_locked: bool) -> list[bool]:
-        findings = _check_upgrade_backup("m1", collect_machine_facts(tmp_path), is_locked=is_locked)
+        findings = list(_check_upgrade_backup("m1", collect_machine_facts(tmp_path), is_locked=is_locked))
+        assert all((finding.on, finding.remedy) == ("m1", f"rm {UPGRADE_BACKUP_PATH}") for finding in findings)
         return [finding.is_suggestion for finding in findings]
 
     assert (list_suggestions(is_locked=False), list_suggestions(is_locked=True)) == ([True], [False])
