@@ -196,6 +196,7 @@ def test_exec_and_copy_are_committed_before_they_start(monkeypatch: pytest.Monke
 
         monkeypatch.setattr(ExecRelay, "_relay_exec", run)
         await world.boot(managers=2, workers=1)
+        await world.converge(within_s=30, stays_s=1)  # Without a link to the leader, the record would be stored later.
         for wanted in (ExecSpec(("ls", "a b"), user="root"), FileCopySpec("/etc")):
             async with world.stream(node, RunExec("web.1", wanted, "s"), to="exec") as inlet:
                 assert [item async for item in inlet] == []

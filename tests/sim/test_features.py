@@ -71,7 +71,7 @@ SUBSETS: Final = (
     "inspection",
 )  # fmt: skip
 """The feature sets that the seeds cycle through. A small subset reaches its rare commands sooner."""
-SEEDS: Final = [str(number) for number in range(1, 71)]
+SEEDS: Final = [str(number) for number in range(1, 141)]
 """The seeds to run. The test stops once all writes were sent; the rest are a margin, since any product change alters
 the scenarios.
 """

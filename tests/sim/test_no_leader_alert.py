@@ -12,6 +12,7 @@ from swarm.testing.world import World
 from swarm.wire.messages.alerts import AddWebhook
 from swarm.wire.messages.control import ListNodes
 from swarm.wire.messages.node import GetNodeStatus
+from swarm.wire.messages.users import WriteUser
 from tests.sim.scenario_helpers import assert_no_violations
 from tests.sim.test_alerts import Receiver, boot_with_webhooks
 
@@ -26,6 +27,8 @@ def count_ids(receiver: Receiver) -> int:
 
 async def lose_quorum(world: World, managers: int, *lost: str) -> Receiver:
     receiver = await boot_with_webhooks(world, managers)
+    # A manager stores its commit index only with the next entry, so one that restarts alone may lack the last change.
+    await world.ask("m1", WriteUser("anna"), to="people")
     await world.converge(within_s=60)
     for name in lost:
         await world.crash(name, power=True)
