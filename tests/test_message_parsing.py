@@ -44,6 +44,7 @@ FOREIGN_TEXTS: dict[str, str] = {
     "plan/doctor/connectivity.py": "the operating system",
     "plan/doctor/service_findings.py": "the operating system and Docker",
     "plan/ingress/proxy_output.py": "HAProxy",
+    "plan/networks/engine_rules.py": "nft",
     "plan/published_ports/marks.py": "nft",
     "plan/services/prefetch.py": "Docker",
     "ports/backups/restic_errors.py": "restic",
