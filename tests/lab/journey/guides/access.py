@@ -57,7 +57,7 @@ class Story(Guide):
         self._check_refused(f"{AS_ANNA} swarm svc ls", "login")
 
     def check_key_removed(self) -> None:
-        self.expect("ssh swarm-login@203.0.113.1 id 2>&1; true", "Permission denied")
+        self._check_refused("ssh swarm-login@203.0.113.2 id", "Permission denied")
 
     def store_unlock_key(self) -> None:
         self._unlock_key = self._find_in_output(r"SWMKEY-1-\S+")
