@@ -170,7 +170,9 @@ async def upload(node: TransferProcess, image: LocalImage, upload_id: str, *reus
         imported = expect_success(await node.ask(transfer.FinishUpload(upload_id, archive.config)))
     await node.ask(transfer.AbortUpload(upload_id))
     # In the containerd store, the ID is the digest of the manifest, which the node has written itself.
-    assert imported.platform == image.platform and (image.has_manifest_id or imported.id == image.id)
+    stored = find_local_image(f"swarm.invalid/{image.name.partition(':')[0]}:{imported.digest[7:19]}")
+    assert (imported.id, imported.platform) == (stored.id, image.platform)
+    assert image.has_manifest_id or imported.id == image.id
     return len(missing), imported.digest
 
 
