@@ -64,6 +64,8 @@ def find_account_addresses(context: Context) -> str:
     except SwarmError:
         return ""
     servers = list_manager_servers(record, {str(member.node_id): member.address for member in status.members})
+    if record.routes and not {*servers} & {*record.nodes.values(), *(it.destination for it in record.routes)}:
+        output.note("note: these are the addresses that the managers advertise; replace any that the user cannot reach")
     resolved = dict(trio.run(resolve_alias, server) for server in servers)
     if proxied := [server.host for server, has_proxy in resolved.items() if has_proxy]:
         output.note(f"note: you reach {', '.join(proxied)} through a jump host or proxy, which this user may need too")
