@@ -38,7 +38,7 @@ def parse_masqueraded_bridges(saved: str) -> frozenset[str]:
 
 
 def is_engine_table_whole(listing: str) -> bool:
-    """Return True if `listing`, that of the engine's nftables table, has the rules that masquerade its bridges.
+    """Return True if this output of `nft list table` has the rules that masquerade the Docker Engine's bridges.
 
     After a flush, the engine creates the table again for the next container or network, but only with the chains that
     it changes. It writes the chain with the postrouting hook only together with all others.

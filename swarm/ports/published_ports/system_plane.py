@@ -245,7 +245,10 @@ class SystemDataPlane:
         await threads.run_sync(prompt_connections, connections)
 
     async def wait_for_removal(self) -> None:
-        """Wait for the removal of the table, or of our rule in the engine's. Meanwhile, maintain the settings and the filter."""
+        """Wait until the mesh's table, or the node's rule in the Docker Engine's table, is removed.
+
+        Meanwhile, maintain the kernel's settings and the filter.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_settings)
             nursery.start_soon(self._filters.run)
