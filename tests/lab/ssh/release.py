@@ -22,5 +22,6 @@ def form_released_cluster(first: Node, *others: Node, release: Release = HELD_RE
             server.run(f"swarm up {options}")
         else:
             server.run(f"SWARM_TOKEN={first.run('swarm token manager -q')} swarm join {first.address}:4242 {options}")
-        server.run("swarm stop && systemctl start swarm")
+        # Version 0.2.0 starts its daemon outside systemd.
+        server.run("systemctl is-active --quiet swarm || { swarm stop && systemctl start swarm; }")
         wait_until(lambda on=server: not on.attempt("swarm node ls").returncode, f"{server.name} is back", START_S)
