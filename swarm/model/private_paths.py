@@ -4,8 +4,8 @@ Every user can read a config, and Git does not record mode 600. The modes of one
 public again. The stack keeps a digest of each private file's or directory's path in the project, so that it does not
 matter through which mount the file is shipped. Digests have a fixed size, and do not show the names to viewers.
 
-The set only grows, whatever becomes of the release, and it outlives the stack. Every doubt makes a file private, which
-changes nothing in the container.
+The set only grows, whatever becomes of the release, and it outlives the stack. In case of doubt, a file counts as
+private, which changes nothing in the container.
 """
 
 from __future__ import annotations

@@ -117,7 +117,7 @@ def group_parts(references: Iterable[FileReference]) -> list[list[FileReference]
 def map_declared_sizes(parts: Mapping[FileReference, bytes], sizes: Mapping[FileReference, int]) -> dict[bytes, int]:
     """Return the size that each archive may unpack to, given each part's `ClusterFile.unpacked_bytes`.
 
-    An archive is left out if its size is unknown, or if a quota already counts it as much as a service may have.
+    An archive is left out if its size is unknown, or is at least `SERVICE_BYTES_MAX`, which applies in any case.
     """
     declared: dict[bytes, int] = {}
     for uses in group_parts(parts):

@@ -299,8 +299,8 @@ def _measure_task_with_files(view: StoreView, new_files: Sequence[ClusterFile], 
 def _measure_archive(parts: Sequence[ClusterFile]) -> int:
     """Return the memory that an archive takes in one task.
 
-    One that an older leader has stored counts with its stored size. Assuming the worst would put its owner over the
-    quota, who could then not even replace it.
+    An archive that an older leader has stored has no unpacked size, so its compressed size counts. Assuming the maximum
+    would put its owner over the quota, and the owner could then not even replace it.
     """
     if not any(part.unpacked_bytes for part in parts):
         return sum(len(part.data) for part in parts)

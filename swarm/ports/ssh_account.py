@@ -35,7 +35,7 @@ PROGRAM_TIMEOUT_S = 30.0
 """Seconds for `useradd` or `sshd -T`. The former waits up to 15 seconds for its lock."""
 _OWNER_PREFIX = "# Written by swarm; state-dir="
 _ID_RANGE = ("--key=SYS_UID_MIN=600", "--key=SYS_UID_MAX=899", "--key=SYS_GID_MIN=600", "--key=SYS_GID_MAX=899")
-"""The IDs to choose from. The default begins at 999, which is the user of many database images."""
+"""The range of IDs for the account. By default, `useradd` tries 999 first, which many database images run as."""
 
 
 class SshAccountError(Exception):
@@ -86,7 +86,7 @@ class SystemSshAccount:
             _update_file(self._shell_path, render_login_shell(bash, self._keys_path, host, port), 0o755)
             _update_file(self._keys_path, "".join(f"{line}\n" for line in lines), 0o644)
         except OSError as error:
-            # Deleting needs no space, and frees some for the next attempt.
+            # A revoked key must not stay. Deleting the file needs no space, and frees some for the next attempt.
             if not {*self._read_lines()} <= {*lines}:
                 self.remove_keys()
             raise SshAccountError(f"cannot write to {self._home}: {error.strerror}", "df -h /etc") from None

@@ -176,8 +176,8 @@ def resolve_socket_path(socket_flag: str | None, *, may_renew: bool = True) -> s
 def direct_suggestions(socket: str, *, is_recovery: bool = False) -> None:
     """Make the commands that this one suggests go to the local daemon at `socket`, if a login would take them elsewhere.
 
-    A variable may be set for this command alone, so its presence proves nothing about the next one. With `is_recovery`,
-    another node on this machine counts as elsewhere too, because it may belong to the original cluster.
+    `SWARM_CONTEXT` or `SWARM_SOCKET` may be set for this command alone, so the next command cannot rely on them. With
+    `is_recovery`, another node on this machine counts as elsewhere too, because it may belong to the original cluster.
     """
     from shlex import quote
 

@@ -199,7 +199,7 @@ def read_stack(
     needed |= {secret for volume in parts.volumes for secret in volume.secrets.values()}
     for key in sorted(for_builds):
         if files[key].name in needed:
-            parts.parse_file(*key, declared_files[key])  # reports its problems after all
+            parts.parse_file(*key, declared_files[key])  # The cluster needs it too, so report its problems.
     build_secrets = [files.pop(key) for key in sorted(for_builds) if files[key].name not in needed]
     if findings.problems:
         raise ComposeError(findings.problems, unset)

@@ -199,13 +199,14 @@ def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
 def _hide_private_files(
     context: Context, stack: Stack, facts: ClusterFacts, key: str, name: str, source: LocalSource
 ) -> LocalSource:
-    """Return the source of the project path `key`, which is shipped as `name`, with each file private that ever was."""
+    """Return the source of the project path `key`, shipped as `name`, with every once-private file marked private."""
     source = hide_declared_secrets(source, stack.files)
     if facts.private_paths:
         source = source.hide(lambda entry: was_private(facts.private_paths, key, entry.path))
     if name not in facts.shipped_secrets or digest_record_marker(key) in facts.private_paths:
         return source
-    # An older version has shipped a secret. Nobody can read which files it holds, only which ones it does not.
+    # An older version has shipped a secret without recording its files. A secret cannot be read back, so only the
+    # files in the deployed configs are known to be public.
     mounts = {
         frozenset(evolve(use, target="") for use in spec.task.files if use.name in (name, f"{name}.part{use.part}"))
         for spec in facts.services

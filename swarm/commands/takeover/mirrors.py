@@ -70,7 +70,7 @@ def fetch_tree(node: ProjectNode, path: str, found: HostPath, *, has_checkout: b
 
 
 def hide_private_on_node(source: LocalSource, tree: HostPath, path: str, key: str) -> LocalSource:
-    """Return a mirror or a checkout of the project path `key` with each entry private that is private on the node.
+    """Return a mirror or a checkout of the project path `key` with the node's private entries marked private.
 
     `tree` is the result of `fetch_tree` for the node's `path`. As in a deploy, the directory from which the Compose
     file names the path, and those above it, make nothing private.

@@ -31,7 +31,7 @@ def report_stopped_tasks(context: Context, names: Collection[str], *, is_revocat
 
 
 def warn_before_rotation(context: Context, name: str) -> None:
-    """Name the user's detached tasks, which revoking the token that a new one replaces might stop."""
+    """Before a token is rotated, warn that revoking the old one may stop the user's detached tasks."""
     for view in (_fetch_tasks(context, [name]) or {}).values():
         output.note(f"revoking the token that started {_describe_task(view)} stops it, unless you add --keep-tasks")
 

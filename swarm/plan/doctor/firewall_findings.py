@@ -2,9 +2,10 @@
 
 A firewall may be closed on purpose, so each denial is one of three cases:
 
-- It admits a load balancer: a trusted proxy, or a host that is no node and has just connected. Nothing is reported.
+- It admits a load balancer: a trusted proxy, or a host outside the cluster that has just connected. Nothing is reported.
 - It keeps the clients of routes out, and admits at most the nodes. That is a problem.
-- It admits other hosts or a VPN, or closes only IPv6, a published port or one that no route needs. That is a suggestion.
+- It admits other hosts or a VPN, or it closes only IPv6, a published port, or a port that no route needs. That is a
+  suggestion.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ def check_firewall(
 
 
 def list_optional_ports(view: StoreView) -> list[int]:
-    """Return the proxy's ports without which all routes work. Automatic certificates need the HTTP port."""
+    """Return the proxy's ports that no route needs. Automatic certificates need the HTTP port."""
     settings, hosts = get_ingress_settings(view), view.routes.list_hosts()
     with_tls = {host for host in hosts if any(use.route.has_tls for use in view.routes.list_uses(host))}
     if not with_tls:
@@ -145,7 +146,7 @@ def _admits_load_balancer(
     trusted = [] if service else _parse_networks(settings.trusted_proxies)
     admitted = [it for it in _parse_networks(denial.admitted) if it not in node_addresses]
     has_client = any(client not in node_addresses for client in _parse_networks(denial.clients))
-    is_local = any(proxy.is_loopback for proxy in trusted)  # A tunnel's client, or a web server on the node.
+    is_local = any(proxy.is_loopback for proxy in trusted)  # The trusted proxy runs on the node itself.
     return has_client or is_local or any(proxy.overlaps(it) for it in admitted for proxy in trusted)
 
 

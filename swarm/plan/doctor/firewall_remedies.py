@@ -100,7 +100,8 @@ def _list_firewalls(
     found = [it.firewall for it in reported if it.port.is_ipv6 == is_ipv6 and is_known_firewall(it.firewall)]
     iptables = Firewall(FirewallKind.IPTABLES, "ip6tables" if is_ipv6 else "iptables")
     assumed = Firewall(FirewallKind.FIREWALLD, "trusted") if has_firewalld else iptables
-    # The rule goes first, because a rule for one port or one node may be the cause. nftables has handles, not numbers.
+    # Insert the new rule first, because a rule for one port or one node may be what denies the traffic. In nftables,
+    # `position` is a handle and not a rule number, so it stays.
     return [it if it.kind == FirewallKind.NFTABLES else evolve(it, position=1) for it in found or [assumed]]
 
 

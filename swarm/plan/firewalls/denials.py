@@ -26,14 +26,14 @@ _VPN_INTERFACE_PATTERN = re.compile(r"(tailscale|wg|wt|zt|tun|nebula).*")
 LISTED_RANGES_MAX = 32
 """The maximum number of admitted ranges, and of clients, in a denial."""
 _ZONE_CHAIN_PATTERN = re.compile(r"(?:filter_)?IN_(?!policy_|allow-host-ipv6)(.+)_deny")
-"""Matches a chain that every firewalld zone has, with either of its backends. Policies have such chains too."""
+"""Matches the `_deny` chain of a firewalld zone, in iptables or nftables, and captures the zone. Skips policies."""
 
 
 class HostFirewalls:
     """The firewalls of one host, and its interfaces."""
 
     def __init__(self, report: str) -> None:
-        """Parse the output of `FIREWALL_SCRIPT`. Parts that cannot be parsed deny nothing."""
+        """Parse the output of `FIREWALL_SCRIPT`. Parts that cannot be parsed are ignored."""
         self._lines: defaultdict[str, list[str]] = defaultdict(list)
         for line in report.split("\n"):
             key, _, value = line.partition(" ")
@@ -58,8 +58,9 @@ class HostFirewalls:
                     yield Denial(port, firewall, admitted, self._list_clients(port, refusal.admitted), vpns)
 
     def _find_refusal(self, filter: Filter, port: InboundPort) -> tuple[Packet, Refusal, tuple[str, ...]] | None:
-        """Return a packet from outside, its refusal, and the open VPNs. Another inner interface that is open admits the
-        hosts of its subnets.
+        """Return a packet from outside, its refusal, and the VPN interfaces that admit it, or None if the port may be open.
+
+        If an interface without a default route admits the packet, its subnets count as admitted ranges.
         """
         packet = Packet(port.protocol, port.number, MESH_DEVICE_NAME, (ip_network(MESH_SUBNET),))
         if port.is_marked:
@@ -83,7 +84,7 @@ class HostFirewalls:
         return found and (found[0], evolve(found[1], admitted=tuple(dict.fromkeys(admitted))), tuple(vpns))
 
     def _is_named(self, filter: Filter, packet: Packet) -> bool:
-        """Return True if the packet is admitted because of its port. No rule names port 0."""
+        """Return True if the packet is admitted because of its port: the same packet to port 0 would be denied."""
         return find_refusal(filter, evolve(packet, port=0)) is not None
 
     def _locate_rule(self, name: str, filter: Filter, packet: Packet, refusal: Refusal) -> Firewall:

@@ -24,7 +24,7 @@ class InboundPort:
     number: int
     is_ipv6: bool = False
     is_marked: bool = False
-    """True if the routing mesh marks the packets. It also translates those of IPv4."""
+    """True if the routing mesh marks the packets. For IPv4, it also translates their addresses."""
     is_hidden: bool = False
     """True if the clients are the other nodes' proxies, which connect through the routing mesh."""
 
@@ -40,7 +40,7 @@ class Firewall:
     kind: str
     """A `FirewallKind` value."""
     name: str = ""
-    """The command of iptables, such as `ip6tables`, the zone of firewalld, or the family, table and chain of nftables."""
+    """The iptables command (such as `ip6tables`), the firewalld zone, or the nftables family, table and chain."""
     position: int = 0
     """The number or handle of the rule that the new one must precede, or 0 to append it. ufw can only prepend."""
     file: str = ""
@@ -51,7 +51,7 @@ class Firewall:
 
 @frozen
 class Denial:
-    """A port that a firewall closes to clients in general, and opens by name to none."""
+    """A port that a firewall closes to clients in general. No rule for this particular port admits anybody."""
 
     port: InboundPort
     firewall: Firewall

@@ -21,7 +21,7 @@ Network: TypeAlias = IPv4Network | IPv6Network
 CLIENT_PORT = 40_000
 """A typical source port."""
 NAMED_PORTS_MAX = 100
-"""The widest range of ports that shows an intention about each of them."""
+"""The most ports that a range may have for its rule to count as naming each of them."""
 STEPS_MAX = 100_000
 """The number of rules after which a packet's fate counts as unknown. Side paths can multiply."""
 
@@ -167,7 +167,7 @@ class _Walk:
         return None
 
     def _match(self, rule: Rule, path: _Path) -> bool:
-        """Return whether the rule applies to the path, and give the clients for which that differs a side path."""
+        """Return whether the rule applies to the path, and start a side path for the clients for which the answer differs."""
         results = [condition(self._packet) for condition in rule.conditions]
         if False in results:
             return False
@@ -207,7 +207,7 @@ def _apply_rule(rule: Rule, path: _Path) -> _Path:
 
 
 def match_perhaps(_packet: Packet) -> None:
-    """Stand for a condition that is not understood."""
+    """Return None, for "may match". This replaces a condition that the parser does not understand."""
 
 
 def negate(condition: Condition) -> Condition:

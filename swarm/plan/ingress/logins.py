@@ -15,7 +15,7 @@ LOGINS_MAX = 1_000
 """The maximum number of logins in a secret. Every proxy keeps an entry for each login of each host that uses it."""
 _UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _PASSWORD_HASH_PATTERN = re.compile(rb"[^:]+:(\$(apr1|1|2[abxy]|5|6)\$|\{SHA\})\S{20,}")
-"""The hashes that every release has refused."""
+"""Matches a login with a password hash that release 0.3 refused too. It applies to a secret that is in use."""
 _ANY_HASH_PATTERN = re.compile(
     rb"""[^:]+:[\s"']*"""
     rb"((\\?\$){1,2}(apr1|[1567y]|2[abxy]?|gy|sha1|scrypt|argon2\w+|pbkdf2[\w-]*)\\?\$|\{S?(SHA\d*|MD5)\})\S{20,}"
@@ -36,11 +36,12 @@ def hash_logins(secret: bytes) -> tuple[str, ...]:
 def check_login_secret(secret: ClusterFile, service_name: str, *, is_in_use: bool = False) -> None:
     """Raise INVALID unless the secret is a usable list of logins for a route's `auth`. The error never quotes the content.
 
-    Content that `is_in_use` by the service passes the checks that release 0.3 lacked, so that they block no update or rollback.
+    `is_in_use` means that a revision of the service already has this content as its `auth`. The checks that release 0.3
+    lacked are then skipped, so that they block no update or rollback.
     """
     logins = list_logins(secret.data)
     if is_in_use and secret.data.startswith(_UTF16_MARKS):
-        return  # Release 0.3 did not decode it, and so found no problem in it.
+        return  # Release 0.3 did not decode UTF-16, so the content may fail any of the checks below.
     if secret.driver:
         problem = f"driver {secret.driver} provides its content only to tasks"
     elif secret.template:

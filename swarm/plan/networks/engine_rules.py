@@ -41,7 +41,7 @@ def is_engine_table_whole(listing: str) -> bool:
     """Return True if this output of `nft list table` has the rules that masquerade the Docker Engine's bridges.
 
     After a flush, the engine creates the table again for the next container or network, but only with the chains that
-    it changes. It writes the chain with the postrouting hook only together with all others.
+    it changes. It writes the chain with the postrouting hook only when it writes the whole table.
     """
     return bool(_POSTROUTING_RULE_PATTERN.search(listing))
 

@@ -78,7 +78,7 @@ def create_file(view: StoreView, request: CreateFileParameters, now: Instant, un
 def _choose_unpacked_bytes(data: bytes, declared_bytes: int, versions: Iterable[ClusterFile]) -> int:
     if declared_bytes > 0:
         return declared_bytes
-    # A rollback repeats a stored version. If an older leader has stored it, the estimate could be far higher.
+    # A rollback repeats a stored version. Reuse its size, because an estimate could be far higher.
     repeated = next((version for version in versions if version.data == data), None)
     return estimate_unpacked_bytes(data) if repeated is None else repeated.unpacked_bytes
 

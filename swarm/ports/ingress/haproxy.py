@@ -105,7 +105,7 @@ class HAProxy:
         self._counters: tuple[processes.ProcessId | None, tuple[RouteCounters, ...]] = None, ()
         """The process whose counters were read last, and the result."""
         self._deleted_at_start: frozenset[str] = frozenset()
-        """The files that the process had lost as soon as it started. Another reload would not bring them back."""
+        """The code files that were already deleted just after the process started. They do not justify another reload."""
 
     async def restore(self) -> bool:
         """Adopt the running process, or start one from the files. Return False if there are no files."""

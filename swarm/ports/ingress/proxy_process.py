@@ -91,7 +91,7 @@ class ProxyProcess:
 
     @property
     def replaced_code(self) -> frozenset[str]:
-        """The paths of those files."""
+        """The paths of the program and libraries that have been upgraded or removed since the process started."""
         return list_replaced_code(self.id.pid)
 
 

@@ -14,7 +14,9 @@ _DELETED_CODE_PATTERN = re.compile(rb"^\S+ ..x. \S+ \S+ \d+ +(/(?!memfd:).*) \(d
 _LIBRARY_PATTERN = re.compile(r"\.so\b[^/]*$")
 _UNIT_CGROUP_PATTERN = re.compile(r"^0::(.*/swarm\.service)\b", re.MULTILINE)
 _IGNORED_PROGRAMS = ("haproxy", "sh", "dd", "cat")
-"""The proxy is reloaded, together with its log writer. Lease guards read only from the kernel."""
+"""Programs that are not reported. The node reloads the proxy and its log writer, and lease guards read only from
+the kernel.
+"""
 _TUNNEL_PROGRAM = "wireguard-go"
 
 
