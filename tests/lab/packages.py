@@ -7,6 +7,7 @@ from pathlib import Path
 
 from tests.lab.cache import build_once
 from tests.lab.host import ROOT, run_long
+from tests.lab.trees import download_wheels, list_requirements
 
 BUILD_NEEDS = ("micromamba", "strip")
 """What a test that builds a package passes to the `needs` marker."""
@@ -32,6 +33,16 @@ def build_package(commit: str = "") -> Path:
 
     entry = build_once(f"package-{commit or 'checkout'}", build, *(source / name for name in _PACKAGE_SOURCES))
     return next(entry.glob("*.deb"))
+
+
+def build_wheelhouse(python: str) -> Path:
+    """Return a directory with this checkout's pinned dependencies for a version of Python."""
+    constraints, requirements = ROOT / "constraints.txt", list_requirements()
+
+    def download(directory: Path) -> None:
+        download_wheels(directory, f"--constraint={constraints}", *requirements, python=python)
+
+    return build_once(f"wheels-{python}", download, constraints, requirements)
 
 
 def build_distribution() -> Path:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
 from swarm.testing.daemons import wait_until
 from tests.lab.machines import START_S, Node
-from tests.lab.packages import BUILD_NEEDS, build_package
+from tests.lab.packages import BUILD_NEEDS, build_package, build_wheelhouse
 from tests.released.releases import HELD_RELEASE, Release
 
 needs_release = pytest.mark.needs("git", *BUILD_NEEDS, probe=HELD_RELEASE.probe_history)
@@ -17,6 +19,7 @@ def form_released_cluster(first: Node, *others: Node, release: Release = HELD_RE
     package = build_package(release.commit).read_bytes()
     for server in (first, *others):
         server.run("cat >/released.deb && dpkg --install /released.deb", stdin=package)
+        _offer_wheels(server)
         options = f"--advertise {server.address}:4242 --detach"
         if server is first:
             server.run(f"swarm up {options}")
@@ -25,3 +28,10 @@ def form_released_cluster(first: Node, *others: Node, release: Release = HELD_RE
         # Version 0.2.0 starts its daemon outside systemd.
         server.run("systemctl is-active --quiet swarm || { swarm stop && systemctl start swarm; }")
         wait_until(lambda on=server: not on.attempt("swarm node ls").returncode, f"{server.name} is back", START_S)
+
+
+def _offer_wheels(server: Node) -> None:
+    """Add wheels for the package's own Python to the server's wheelhouse, which has those for the distribution's."""
+    python = server.run("/usr/lib/swarm/bin/python3 -c 'import sysconfig; print(sysconfig.get_python_version())'")
+    archive = subprocess.check_output(["tar", "--create", f"--directory={build_wheelhouse(python)}", "."])
+    server.run("tar --extract --directory=/srv/wheels", stdin=archive)
