@@ -22,7 +22,7 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.published_ports import list_hidden_ports, list_ingress_ports, listens_on_node
 from swarm.model.specs import IngressSettings
-from swarm.model.states import PublishMode, TaskState
+from swarm.model.states import PortProtocol, PublishMode, TaskState
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.conditions.phrases import truncate_node_text
@@ -74,6 +74,8 @@ class InboundPorts:
         for port, service in (*self._of_tasks.get(examined.node.id, {}).items(), *self._relayed.items()):
             if len(ports) == INBOUND_PORTS_MAX:
                 break
+            if port.protocol == PortProtocol.SCTP:  # The parsers of rules know only TCP and UDP, and so does ufw.
+                continue
             if examined.has_mesh or not port.is_marked:
                 ports.setdefault(port, service)
         return ports

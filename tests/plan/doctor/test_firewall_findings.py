@@ -122,6 +122,19 @@ def test_the_ports_of_a_plain_process_are_checked_on_its_node() -> None:
     assert {(it.check, it.is_suggestion) for it in findings} == {(Check.INGRESS, False), (Check.PUBLISHED_PORT, True)}
 
 
+@pytest.mark.parametrize("mode", PublishMode)
+@pytest.mark.parametrize("protocol", PortProtocol)
+def test_a_node_can_look_up_every_port_that_it_is_asked(protocol: PortProtocol, mode: PublishMode) -> None:
+    world, inbound = make_running_world(1, "a"), InboundPorts(DEFAULTS, NODES, has_routes=False)
+    spec = evolve(world.service().spec, ports=(Port(3868, 3868, protocol, mode),))
+    inbound.add_service(evolve(world.service(), spec=spec), world.tasks())
+    rules = ["*filter", ":INPUT DROP", "-A INPUT -p tcp --dport 22 -j ACCEPT", "COMMIT"]
+    lines = ["address 2: eth0 inet 10.0.0.1/24", "address 2: eth0 inet6 2001:db8::1/64"]
+    lines += [f"{tool} {rule}" for tool in ("iptables", "ip6tables") for rule in rules]
+    denials = list(HostFirewalls("\n".join(lines)).find_denials(inbound.list_ports(A)))
+    assert bool(denials) == (protocol is not PortProtocol.SCTP)
+
+
 @pytest.mark.parametrize(
     ("firewall", "command"),
     [
