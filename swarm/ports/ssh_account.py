@@ -112,7 +112,8 @@ class SystemSshAccount:
     def _read_owner(self) -> str:
         """Return the state directory of the node that wrote the keys, or "" if there is none."""
         try:
-            return str(json.loads(self._read_lines()[0].partition("=")[2]))
+            # The directory may have been moved to another disk since, and replaced with a link.
+            return os.path.realpath(str(json.loads(self._read_lines()[0].partition("=")[2])))
         except (ValueError, IndexError):
             return ""
 

@@ -113,6 +113,19 @@ async def test_second_node_on_the_host_leaves_the_keys_alone_until_the_first_is_
     assert read_keys(home)[0].endswith(B)
 
 
+async def test_keys_are_still_removed_after_the_state_directory_has_moved_behind_a_link(home):
+    def move_state(name):
+        (old := (home.parent / "node").resolve()).rename(home.parent / name)
+        old.symlink_to(home.parent / name)
+        return make_account(home, "node")
+
+    await make_account(home, "node").install_keys([A, B], "127.0.0.1", 1)
+    await move_state("larger disk").install_keys([B], "127.0.0.1", 1)
+    assert [line.endswith(B) for line in read_keys(home)] == [True]
+    move_state("largest disk").remove_keys()
+    assert not (home / ".ssh/authorized_keys").exists()
+
+
 async def test_somebody_elses_account_is_not_taken_over(home, monkeypatch):
     monkeypatch.setattr(pwd, "getpwnam", lambda name: SimpleNamespace(pw_dir="/home/x", pw_shell="/bin/bash"))
     with pytest.raises(SshAccountError, match="another home directory or shell"):
