@@ -218,7 +218,10 @@ def _check_file_quota(
         )
         used = (view.files.resolve_reference(use) for revision in revisions for use in revision.spec.task.files)
         if any(file is not None and file.unpacked_bytes == SERVICE_BYTES_MAX for file in used):
-            hint = f"files that an older command has shipped count as the maximum: upgrade the command, or {hint}"
+            hint = (
+                "files that an older command has shipped count as the maximum: upgrade the command and deploy a change "
+                f"to them, or {hint}"
+            )
         raise SwarmError(
             ErrorCode.DENIED, f"with {subject}, the stacks of {user.name} would use {excess}", {"hint": hint}
         )

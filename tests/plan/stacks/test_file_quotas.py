@@ -90,6 +90,14 @@ def test_refusal_of_an_undeclared_size_says_to_upgrade_the_command() -> None:
     assert world.ship(declared, author=AUTHOR).result is ReleaseResult.SUCCEEDED
 
 
+def test_refusal_of_a_stored_archive_of_undeclared_size_says_to_change_it() -> None:
+    world, declared = set_quota(StackWorld(), 160), declare_site(2)
+    world.ship(evolve(declared, files=tuple(evolve(it, unpacked_bytes=0) for it in declared.files)), author=AUTHOR)
+    (problem,) = world.deploy(declare_site(2, replicas=3), author=AUTHOR).problems
+    assert "a change to them" in problem.hint
+    assert world.ship(declare_site(3, replicas=3), author=AUTHOR).result is ReleaseResult.SUCCEEDED
+
+
 def test_archive_that_an_older_leader_stored_can_be_replaced_and_restored(monkeypatch: pytest.MonkeyPatch) -> None:
     world, declaration = set_quota(StackWorld(), 32), declare_site(2)
     with monkeypatch.context() as older_leader:
