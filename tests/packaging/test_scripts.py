@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from swarm.ports.storage.paths import UPGRADE_BACKUP_PATH
+
 SCRIPTS = Path(__file__).parents[2] / "packaging/debian"
 HAPROXY_FILES = {"etc/haproxy/haproxy.cfg": "global\n\tdaemon\n", "etc/default/haproxy": "# CONFIG=\n"}
 
@@ -49,6 +51,14 @@ def test_the_previous_program_stays_only_as_long_as_the_package(tmp_path: Path, 
     write_files(tmp_path, {"usr/lib/swarm/.setup/digest": "", "usr/lib/swarm.previous/bin/swarm": ""})
     assert run_script(tmp_path, "postrm", action).returncode == 0
     assert sorted(os.listdir(tmp_path / "usr/lib")) == left
+
+
+def test_purge_keeps_and_names_the_backup_that_a_downgrade_needs(tmp_path: Path) -> None:
+    backup = UPGRADE_BACKUP_PATH.lstrip("/")
+    write_files(tmp_path, {backup: "state", "var/lib/swarm/raft": ""})
+    done = run_script(tmp_path, "postrm", "purge")
+    assert done.returncode == 0 and not (tmp_path / "var/lib/swarm").exists()
+    assert (tmp_path / backup).exists() and UPGRADE_BACKUP_PATH in done.stderr
 
 
 def test_purge_spares_a_node_that_another_installation_runs(tmp_path: Path) -> None:
