@@ -143,7 +143,7 @@ def find_empty_volume_warnings(declaration: StackDeclaration, inventory: Invento
     The two volumes are matched by their Compose key.
 
     Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind. Unrelated stacks also share keys
-    such as `static`, so a match is dropped if it is the only one with that stack and the volume had another use there.
+    such as `static`, so a match is ignored if the old volume had another use, and no other volume of its stack matches.
     """
     with_data = [view for view in inventory.volumes if view.volume.homes and view.made is None]
     stack_volumes = list_stack_volumes(declaration)

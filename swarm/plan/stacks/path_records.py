@@ -128,7 +128,7 @@ def propose_records(
 def record_older_secrets(view: StoreView, name: str) -> Transaction:
     """Return the transaction that records a whole path as private if an older version has shipped a secret for it.
 
-    It precedes a stack's removal, after which nothing would show which of the path's files were private.
+    Commit it before the stack is removed. Afterward, nothing would show which of the path's files were private.
     """
     paths = read_paths(view, name)
     shipped = [it for it in view.files.all() if SHIPPED_LABEL in it.labels and it.labels.get(STACK_LABEL) == name]
@@ -167,7 +167,7 @@ def maintain_paths(view: StoreView, name: str) -> Transaction:
 def _forget_removed_stacks(view: StoreView) -> Transaction:
     """Delete the path records of removed stacks beyond `REMOVED_STACKS_MAX`, oldest first.
 
-    Stacks that have written to a host directory are deleted last, and before them those that have shipped private files.
+    Ordinary stacks go first, then those that have shipped private files, then those that have written to a host directory.
     """
 
     def rank(paths: StackPaths) -> tuple[bool, bool, int]:

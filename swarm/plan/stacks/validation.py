@@ -162,7 +162,7 @@ def propose_deploy(
     draft = evolve(draft, changes=steps, env_files=declaration.env_files, selected=selected)
     proposal = yield from _validate(scratch, draft, resolved, existing, conflicts, checks, ids)
     if not any(loss.needs_confirmation for loss in proposal.result.losses):
-        # The losses show a renamed stack only if its mounts are recorded, and its services have kept their keys and paths.
+        # The loss warnings cover a renamed stack only if its mounts are recorded and its services kept their keys and paths.
         warnings += find_empty_volume_warnings(undo_copies(declaration), existing)
     warnings += proposal.result.warnings
     notes = (*list_notes(declaration, existing, prune), *proposal.result.notes)
