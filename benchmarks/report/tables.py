@@ -38,12 +38,13 @@ def _format_spread(values_s: Sequence[float]) -> list[str]:
 
 
 def render_runs(runs: Mapping[str, Any]) -> str:
-    """Describe the run of each section. Sections that were repeated later get their own table."""
+    """Describe the run of each section. A later run gets its own table, with what differs from the run before it."""
     groups: list[tuple[Any, list[str]]] = []
     for run in sorted(runs.values(), key=lambda run: run["started_at"]):
         if all(run != known for known, _ in groups):
             groups.append((run, [name for name in runs if runs[name] == run]))
-    parts = []
+    parts: list[str] = []
+    previous: list[tuple[str, str]] = []
     for run, names in groups:
         if parts:
             parts.append(f"Measured in a separate run: {', '.join(f'`{name}`' for name in names)}.")
@@ -59,7 +60,9 @@ def render_runs(runs: Mapping[str, Any]) -> str:
             ("Load before the run", f"CPUs {run['busy_percent']:.0f}% busy, load average {run['load_average']:.2f}"),
             ("Versions", ", ".join(f"{name} {version}" for name, version in run["versions"].items())),
         ]
-        parts.append(format_table(("Property", "Value"), rows))
+        header = "Changed property" if previous else "Property"
+        parts.append(format_table((header, "Value"), [row for row in rows if row not in previous]))
+        previous = rows
     return "\n\n".join(parts)
 
 

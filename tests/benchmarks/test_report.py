@@ -55,6 +55,7 @@ def test_repeated_section_is_shown_with_its_own_run() -> None:
     later = {**RUN, "started_at": "2026-01-01 11:00 UTC", "is_busy": True}
     first, second = tables.render_runs({"idle": later, "etcd": RUN, "nomad": RUN}).split("separate run: `idle`.")
     assert first.count("10:00") == second.count("11:00") == 1
+    assert "Machine" in first and "Machine" not in second
     assert "was busy" in second and "was busy" not in first
 
 
