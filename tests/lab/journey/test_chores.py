@@ -31,6 +31,8 @@ WRITER = f"""
 """
 MIGRATION = f"{PSQL} 'create table if not exists orders (id serial primary key, item text not null)'"
 UNRESTORABLE_TABLE = "create table old (n int check (n = current_setting('server_version_num')::int / 10000))"
+NO_REGISTRY_WARNING = re.compile(r"^warning: this machine's image postgres:.* the registry lookup failed;.*\n", re.M)
+"""The containerd store does not say where an image came from, and this lab has no registry to ask."""
 
 
 def read_steps() -> list[Step]:
@@ -61,6 +63,7 @@ class Stack:
         log(f"$ {commands}")
         done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S)
         log(f"exit code {done.returncode}\n{done.stdout}")
+        done.stdout = NO_REGISTRY_WARNING.sub("", done.stdout)
         return done
 
     def run(self, commands: str) -> str:
