@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from tests.lab import chosen_engine
 from tests.lab.journey.guide import GUIDES, SHOP_LABS, Guide
 from tests.lab.journey.guides import high_availability
 from tests.lab.journey.page import Anchor, Commands, Step, keep_sections, parse_blocks, read_page
@@ -100,6 +101,8 @@ def test_high_availability_guide() -> None:
 @needs_reader
 @pytest.mark.parametrize("name", list(mark_guides()))
 def test_guide(shop: SharedShop, name: str) -> None:
+    if name == "docker-swarm" and chosen_engine.FIREWALL == "nftables":
+        pytest.skip("Docker refuses swarm mode with its nftables backend, so there is nothing to import")
     with shop.lend(name) as reader:
         story = load_story(name)(reader)
         story.run("cd ~/shop")
