@@ -31,7 +31,14 @@ from swarm.model.ids import Instant
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.certificates import orders, steps
-from swarm.plan.certificates.address_check import CHECK_INTERVAL_S, drop_private_addresses, evaluate_probes
+from swarm.plan.certificates.address_check import (
+    BALANCER_POLL_INTERVAL_S,
+    BALANCER_WAIT_S,
+    CHECK_INTERVAL_S,
+    drop_private_addresses,
+    evaluate_probes,
+    may_be_idle_balancer,
+)
 from swarm.plan.certificates.problems import AcmeError, Problem, explain_acme_error
 from swarm.plan.certificates.rate_limits import TokenQueues, list_obsolete_buckets
 from swarm.plan.certificates.renewal import WINDOW_POLL_S, WINDOW_POLL_S_MIN, choose_renewal
@@ -275,7 +282,14 @@ class CertificateWorker:
             encode_base64url(self._ports.entropy.bytes(TOKEN_BYTES)),
             self._get_account(client).thumbprint,
         )
-        results = await probes.probe_challenge(internet, host, addresses, http_port, token, thumbprint)
+        record = steps.get_record(self._view(), host)
+        is_first_check = not record.chain and not record.failing_since
+        deadline = trio.current_time() + (BALANCER_WAIT_S if is_first_check and not proxy_problem else 0.0)
+        while True:
+            results = await probes.probe_challenge(internet, host, addresses, http_port, token, thumbprint)
+            if trio.current_time() >= deadline or not may_be_idle_balancer(results, self._list_node_addresses()):
+                break
+            await trio.sleep(BALANCER_POLL_INTERVAL_S)
         problem = evaluate_probes(host, results, self._list_node_addresses() if results else (), http_port)
         if problem is not None and addresses and proxy_problem:
             return addresses, Problem(CertificateProblem.NO_PROXY, proxy_problem)

@@ -20,6 +20,8 @@ from swarm.plan.certificates import problems
 from swarm.plan.certificates.problems import Problem
 
 CHECK_INTERVAL_S = 30.0
+BALANCER_WAIT_S, BALANCER_POLL_INTERVAL_S = 15.0, 1.0
+"""How long a host's first check waits for a load balancer to start forwarding, and how often it probes meanwhile."""
 ADDRESSES_MAX = 32
 """The maximum number of addresses of one host that are checked."""
 REDIRECT_STATUSES = (301, 302, 303, 307, 308)
@@ -86,6 +88,18 @@ def drop_private_addresses(addresses: Iterable[str], node_addresses: Collection[
 def select_addresses(addresses: Iterable[str]) -> list[str]:
     """Return the addresses to check. They are sorted, so that round-robin DNS does not change the message."""
     return sorted(set(addresses), key=lambda address: (":" in address, address))[:ADDRESSES_MAX]
+
+
+def may_be_idle_balancer(results: Iterable[ProbeResult], node_addresses: Collection[str]) -> bool:
+    """Return True if the host may lead to a load balancer that forwards nothing yet: all tested addresses are silent,
+    and none is a node's.
+
+    The proxies start with the cluster's first route, and a balancer uses them only after several health checks.
+    """
+    tested = [result for result in results if result.outcome is not ProbeOutcome.NO_ROUTE]
+    return bool(tested) and all(
+        result.outcome is ProbeOutcome.NO_RESPONSE and result.address not in node_addresses for result in tested
+    )
 
 
 def evaluate_probes(

@@ -16,6 +16,7 @@ from swarm.model.certificates import CertificateProblem
 from swarm.model.changes import Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.plan.certificates import rate_limits, requests, steps
+from swarm.plan.certificates.address_check import BALANCER_WAIT_S
 from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse
 from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, LIMITS, FakeAcmeCa, RefusedError
 from swarm.testing.doubles.certificate_signer import make_test_key
@@ -151,10 +152,14 @@ async def test_outage_of_the_ca_replaces_the_note_about_dns_and_backs_off(harnes
 
 
 @scenario
-async def test_check_that_fails_from_inside_only_does_not_delay_the_order(harness: Harness = NO_HARNESS) -> None:
+async def test_check_that_fails_from_inside_only_delays_only_the_first_order(harness: Harness = NO_HARNESS) -> None:
     harness.ca.internet = evolve(harness.internet, servers=dict(harness.internet.servers))
     del harness.internet.servers[ADDRESS]
-    await obtain_certificate(harness)
+    await harness.route(HOST)
+    await trio.sleep(BALANCER_WAIT_S + 2)
+    assert (first := harness.get().chain) and not harness.get().problem
+    await renew_now(harness)
+    assert harness.get().chain != first
 
 
 @scenario
@@ -165,6 +170,17 @@ async def test_one_address_that_is_silent_from_inside_does_not_delay_the_order(h
     await harness.route(HOST, has_dns=False)
     await trio.sleep(10)
     assert harness.get().chain and not harness.get().problem
+
+
+@scenario
+async def test_first_order_waits_for_the_health_checks_of_a_load_balancer(harness: Harness = NO_HARNESS) -> None:
+    proxy = harness.internet.servers.pop(ADDRESS)
+    await harness.route(HOST)
+    await trio.sleep(12)
+    assert not harness.ca.orders and not harness.get().problem
+    harness.internet.servers[ADDRESS] = proxy
+    await trio.sleep(10)
+    assert harness.get().chain and len(harness.ca.orders) == 1
 
 
 @scenario
@@ -205,7 +221,7 @@ async def test_problem_is_explained(
     if respond is not None:
         harness.internet.servers[OTHER_ADDRESS] = make_server(respond)
     await harness.route(HOST, has_dns=False)
-    await trio.sleep(2)
+    await trio.sleep(BALANCER_WAIT_S + 2 if addresses == (OTHER_ADDRESS,) and respond is None else 2)
     assert expected in harness.get().problem and "canary" not in harness.get().problem
 
 
