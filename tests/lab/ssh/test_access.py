@@ -64,6 +64,10 @@ def check_remedy_for_sshd(lab: SshLab) -> None:
     assert "SSH" not in lab.swarm("doctor").stdout
 
 
+def count_managers(lab: SshLab) -> int:
+    return sum(bool(view["node"]["manager"]) for view in json.loads(run(lab, "swarm node ls --format json").stdout))
+
+
 def test_key_reaches_only_the_managers_while_its_user_exists(lab: SshLab) -> None:
     for name in ("m1", "m2", "m3"):
         lab.add(name, Tree.PREPARED)
@@ -97,6 +101,7 @@ def test_key_reaches_only_the_managers_while_its_user_exists(lab: SshLab) -> Non
 
     run(lab, "swarm node demote m3")
     wait_until(lambda: lab["m3"].attempt(f"test -e {KEYS_FILE}").returncode, "m3 has dropped the keys", WAIT_S)
+    wait_until(lambda: count_managers(lab) == 2, "the demotion is recorded", WAIT_S)
 
     shared = "ssh -S master swarm-login@m1"
     run(lab, f"{shared} -M -N -f >/dev/null 2>&1")
