@@ -344,7 +344,10 @@ class VolumeRules:
         if sum(not other.is_secondary for other in history.branches) > 1:
             return  # The permits and incidents may apply to one of the other branches.
         history.permits = [permit for permit in history.permits if permit.settled_at >= placed_at]
-        history.emptied.clear()
+        # Each node of a scaled service has its own data, so a start on one node does not repair another.
+        volume = self._store.volumes.get_by_name(history.name)
+        homes = [self.disk_of(id) for id in volume.nodes] if volume is not None and is_scaled else []
+        history.emptied = [it for it in history.emptied if it in homes and it.find_mounted(history.name) is None]
         if history.restore is not None and history.restore.at < placed_at:
             history.restore = None
         self._permit_automatic_failovers()
