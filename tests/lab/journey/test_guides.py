@@ -25,12 +25,18 @@ def load_story(name: str) -> type[Guide]:
     return importlib.import_module(f"tests.lab.journey.guides.{name.replace('-', '_')}").Story
 
 
+def probe_swarm_mode() -> str:
+    return "with nftables, the engine has no swarm mode" if chosen_engine.FIREWALL == "nftables" else ""
+
+
 def mark_guides() -> Iterator[object]:
     """Yield the guides as parameters. A lab runs alone if it has the at-most-one database of the guide to volumes."""
     for names in SHOP_LABS:
         marks = [pytest.mark.alone] if "volumes" in names else []
         for name in names:
-            yield pytest.param(name, marks=[*marks, pytest.mark.soak] if name in LONG_GUIDES else marks)
+            needs = [pytest.mark.needs(probe=probe_swarm_mode)] if name == "docker-swarm" else []
+            soak = [pytest.mark.soak] if name in LONG_GUIDES else []
+            yield pytest.param(name, marks=[*marks, *needs, *soak])
 
 
 def read_shop_steps() -> list[Step]:
@@ -101,8 +107,6 @@ def test_high_availability_guide() -> None:
 @needs_reader
 @pytest.mark.parametrize("name", list(mark_guides()))
 def test_guide(shop: SharedShop, name: str) -> None:
-    if name == "docker-swarm" and chosen_engine.FIREWALL == "nftables":
-        pytest.skip("Docker refuses swarm mode with its nftables backend, so there is nothing to import")
     with shop.lend(name) as reader:
         story = load_story(name)(reader)
         story.run("cd ~/shop")
