@@ -9,7 +9,7 @@ import os
 import sys
 
 INTERRUPTED_EXIT_CODE = 130
-"""`ExitCode.INTERRUPTED`, whose module may be the one that was loading."""
+"""The value of `ExitCode.INTERRUPTED`, duplicated here because Ctrl-C may interrupt the import of its module."""
 GC_THRESHOLD_ALLOCATIONS = 200_000
 """The number of allocations between garbage collections. Most commands end before the first one; with Python's default,
 they would spend a quarter of their time scanning freshly imported classes. A daemon sets its own thresholds.

@@ -307,6 +307,7 @@ class HostPath:
     files: tuple[HostFile, ...] = ()
     """Everything at the path, parents first. Empty unless it was requested and is small."""
     private_path: str | None = field(default=None, metadata=ungated("the directories above then count as private"))
-    """The real path itself, or else the nearest directory above it, that is not world-readable. It is empty if there is
-    none, and None unless the files were requested.
+    """The first path that is not world-readable, searching upward from this path with its symbolic links resolved.
+
+    It is empty if all are world-readable, and None if the files were not requested.
     """

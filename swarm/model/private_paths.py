@@ -32,15 +32,15 @@ def digest_path(key: str, subpath: bytes = b"") -> str:
 
 
 def digest_record_marker(key: str) -> str:
-    """Return the digest which says that the private entries of a project path have been recorded.
+    """Return the marker digest that a stack stores once it has recorded the private entries of a project path.
 
-    A path that an older version has shipped in a secret lacks it.
+    The marker is missing if only an older version, which kept no such record, has shipped the path in a secret.
     """
     return _digest(_join_path(key, b"") + b"\0")
 
 
 def was_private(digests: Container[str], key: str, subpath: bytes = b"") -> bool:
-    """Return whether the digests cover a project path or an entry below it, or one of the directories above."""
+    """Return whether `digests` marks `subpath` of the project path `key`, or a parent directory, as private."""
     path = _join_path(key, subpath)
     while path and _digest(path) not in digests:
         path = path.rpartition(b"/")[0]

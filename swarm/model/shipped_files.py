@@ -46,7 +46,7 @@ PAGE_BYTES = 4096
 """The unit in which a memory file system allocates space."""
 MEASURED_BYTES_MAX = 1 << 20
 MEASURED_ENTRIES_MAX = 1_000
-"""The limits up to which the leader unpacks an archive to measure it, which takes up to about 50 ms."""
+"""The limits on bytes and entries when the leader unpacks an archive to measure it. They keep that to about 50 ms."""
 
 ARCHIVE_MAGIC = b"swarm-files-1\n"
 _HEADER = struct.Struct(">BHHI")

@@ -98,9 +98,9 @@ def follow_managers(record: SshRecord, managers: Mapping[str, str]) -> SshRecord
 
 
 def list_manager_servers(record: SshRecord, managers: Mapping[str, str]) -> list[Destination]:
-    """Return the SSH servers of the managers, given as addresses by node ID, as far as the record knows them.
+    """Return the managers' SSH servers that the record knows. `managers` maps node IDs to advertised addresses.
 
-    Only if it knows none, return the managers' advertised hosts, which are often private addresses.
+    If the record knows none, fall back to the advertised hosts, which are often private addresses.
     """
     others = {server for node, server in record.nodes.items() if node not in managers}
     # A server from which the login connects to another host is only a jump host.

@@ -19,8 +19,10 @@ _RELAY = (
     "{ read -r; kill $$; } <&0 & "
     "exec 3<>/dev/tcp/$host/$port; failed=$?; kill -KILL %1; wait 2>/dev/null; [ $failed = 0 ] || exit 1; "
     f"echo {MARKER}; "
-    # If the manager closes first, sshd ends the job's input. `wait -n` would sometimes return for the job killed above.
-    # After a failed write, the reader goes on, because it may still hold the manager's last bytes.
+    # The background job copies from the client to the manager, and the main process copies the other way. If the
+    # manager closes first, sshd closes the job's input, which ends the job. `wait -n` is not used, because it sometimes
+    # returns for the job killed above. After a failed write to the manager, the main process keeps copying, because the
+    # manager's last bytes may not have been delivered yet.
     f"{{ {_COPY} && kill $$; }} <&0 >&3 2>/dev/null & exec {_COPY} <&3 2>/dev/null"
 )
 REMOTE_COMMAND = f"exec bash --norc +o posix -c 'read -r host port || exit; {_RELAY}'"
@@ -28,10 +30,11 @@ REMOTE_COMMAND = f"exec bash --norc +o posix -c 'read -r host port || exit; {_RE
 
 
 def render_login_shell(bash_path: str, keys_path: str, host: str, port: int) -> str:
-    """Return the login shell of the account without a shell, which relays only to this host and port.
+    """Return the script that serves as the `swarm-login` account's shell. It only relays to `host` and `port`.
 
-    sshd calls it as `SHELL -c COMMAND` with the key's forced command, which is the key's fingerprint. Each session looks
-    that up again, because an SSH connection outlives the removal of its key. With `-p`, bash ignores BASH_ENV and its like.
+    sshd runs it as `SHELL -c COMMAND`, where COMMAND is the key's forced command: the key's fingerprint. The script
+    checks in each session that the fingerprint is still in `authorized_keys`, because an SSH connection stays open
+    after its key is removed. `-p` makes bash ignore BASH_ENV and similar variables.
     """
     return f"""\
 #!{bash_path} -p

@@ -252,7 +252,8 @@ class UsersApi(OperatorApiActor):
         def decide(view: StoreView) -> tuple[tuple[str, ...], Transaction]:
             cluster = require_cluster(view)
             user, revoked = revoke_access_tokens(require_user(cluster.people, request.name), request.ids)
-            # Otherwise a thief could revoke the stolen token and keep its tasks, which no later revocation would stop.
+            # Refuse --keep-tasks from an access token. Otherwise a thief could revoke the stolen token and leave its
+            # tasks running, and no later revocation would stop them.
             if request.keeps_tasks and turn.caller.credential.startswith(TOKEN_CREDENTIAL_PREFIX):
                 hint = {"hint": "run the command from a login, or on a manager"}
                 raise SwarmError(ErrorCode.DENIED, "--keep-tasks cannot be used with an access token", hint)

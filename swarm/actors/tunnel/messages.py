@@ -92,7 +92,7 @@ class Underlay:
         """Replace the tunnel requirements of a subsystem."""
         if requirements != self.wanted.get(subsystem, TunnelRequirements()):
             self.wanted[subsystem] = requirements
-            if not self.why_not and self._settled.is_set():  # An unset event may have waiters.
+            if not self.why_not and self._settled.is_set():  # Replacing an unset event would strand its waiters.
                 self._settled = trio.Event()
             self.on_want()
 

@@ -174,10 +174,11 @@ def resolve_socket_path(socket_flag: str | None, *, may_renew: bool = True) -> s
 
 
 def direct_suggestions(socket: str, *, is_recovery: bool = False) -> None:
-    """Make the commands that this one suggests go to the local daemon at `socket`, if a login would take them elsewhere.
+    """Make the `swarm` commands suggested in this command's output target the local daemon at `socket`.
 
-    `SWARM_CONTEXT` or `SWARM_SOCKET` may be set for this command alone, so the next command cannot rely on them. With
-    `is_recovery`, another node on this machine counts as elsewhere too, because it may belong to the original cluster.
+    If a login is selected, they get a `SWARM_CONTEXT=` or `SWARM_SOCKET=` prefix. The current values of those variables
+    are not enough, because they may be set for this command only. With `is_recovery`, the prefix is also added if a
+    command could reach another node on this machine, which may belong to the original cluster.
     """
     from shlex import quote
 

@@ -140,9 +140,10 @@ async def _invite_as_root(login: UserLogin, ssh_address: SshRoute) -> str:
 
 
 def _check_login_is_listed(login: UserLogin, users: list[dict[str, Any]]) -> None:
-    """Raise `_LoginEnded` unless the users, as JSON, have a record of the login.
+    """Raise `_LoginEnded` unless `users`, the JSON output of `swarm user ls`, lists the login.
 
-    A record outlives its certificate. It is deleted by a revocation, a restore, a new root CA and the removal of its user.
+    An expired login stays listed. It is removed when it is revoked, when the cluster is restored, when the root CA is
+    replaced, or when its user is removed.
     """
     login_id = parse_peer(login.credentials.certificate_pem).credential.removeprefix(LOGIN_CREDENTIAL_PREFIX)
     records = [it for user in users if user["name"] == login.user for it in user.get("credentials", ())]

@@ -199,7 +199,12 @@ def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
 def _hide_private_files(
     context: Context, stack: Stack, facts: ClusterFacts, key: str, name: str, source: LocalSource
 ) -> LocalSource:
-    """Return the source of the project path `key`, shipped as `name`, with every once-private file marked private."""
+    """Return `source` with more files marked private, so that they are shipped in a secret instead of a config.
+
+    A file is marked if it has the same content as one of the stack's secrets, or if an earlier deploy shipped it as
+    private or may have done so. `key` is the project path, such as `./conf`, and `name` is the name of the configs and
+    secrets that hold its files.
+    """
     source = hide_declared_secrets(source, stack.files)
     if facts.private_paths:
         source = source.hide(lambda entry: was_private(facts.private_paths, key, entry.path))
@@ -221,7 +226,8 @@ def _hide_unless_deployed_as_public(
 ) -> LocalSource:
     if any(use.kind is FileKind.SECRET for use in uses):
         return source.hide(lambda entry: entry.path not in public)
-    # The secret belongs to another release, so any of these files may have been made private since.
+    # The mount has no secret, so the stack's secret belongs to another release, and any file may have become private
+    # since. Keep a file public only if the deployed config has the same content.
     return source.hide(lambda entry: public.get(entry.path) != entry.data)
 
 
@@ -244,8 +250,11 @@ def _pack(
     reader: SourceReader,
     hide: Callable[[str, str, LocalSource], LocalSource],
 ) -> tuple[dict[str, Choice], dict[str, Shipment], tuple[str, ...]]:
-    """Return the choices with a refusal for each source that cannot be packed, the shipments, and the digests of their
-    private files. `hide` is `_hide_private_files` with its first arguments.
+    """Pack the project paths that are shipped as files. Return the choices, the shipments and the private files'
+    digests.
+
+    The choice for a source that cannot be packed is replaced with a refusal. `hide(key, name, source)` marks additional
+    files as private; see `_hide_private_files`.
 
     Packing is slow, so it ends as soon as a limit of a service or of the stack is exceeded. The remaining shipments are
     then empty, and `find_shipping_problems` reports the limit.

@@ -53,9 +53,10 @@ def fetch_mirror(node: ProjectNode, path: str, found: HostPath, directory: Path)
 
 
 def fetch_tree(node: ProjectNode, path: str, found: HostPath, *, has_checkout: bool) -> HostPath:
-    """Return a path with its files, if it could be shipped. `found` is the result of its survey.
+    """Fetch the files at `path` from the node. Return `found`, the path's survey result, if it cannot be shipped.
 
-    With a checkout, only the modes matter, and a path that the node cannot read counts as private.
+    If there is a local checkout, only the file modes are needed, so a failed request is not an error: the whole path is
+    reported as private instead.
     """
     is_readable = found.kind in (HostPathKind.FILE, HostPathKind.DIRECTORY) and not found.content.is_database
     if not is_readable or found.size_bytes > SOURCE_BYTES_MAX:
@@ -70,10 +71,14 @@ def fetch_tree(node: ProjectNode, path: str, found: HostPath, *, has_checkout: b
 
 
 def hide_private_on_node(source: LocalSource, tree: HostPath, path: str, key: str) -> LocalSource:
-    """Return a mirror or a checkout of the project path `key` with the node's private entries marked private.
+    """Return `source` with every entry marked private that is not world-readable on the node.
 
-    `tree` is the result of `fetch_tree` for the node's `path`. As in a deploy, the directory from which the Compose
-    file names the path, and those above it, make nothing private.
+    `source` is the local copy (a mirror or a checkout) of the project path `key`. `path` is its location on the node,
+    and `tree` is the result of `fetch_tree` for it.
+
+    A parent directory that is not world-readable makes all entries private, but only if `key` names that directory. For
+    `./conf/app`, the mode of `conf` matters, and the modes of the project directory and its parents do not. A deploy
+    applies the same rule.
     """
     ending = get_ending(key)
     if tree.private_path is None:  # an older node does not say whether the directories in between are private

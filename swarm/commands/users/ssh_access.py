@@ -29,7 +29,7 @@ def read_ssh_keys(values: Sequence[str]) -> tuple[str, ...]:
     lines = []
     for value in filter(None, values):
         path = os.path.expanduser(value.removeprefix("@"))
-        # The value is quoted only if it is a file's name, because it could be a private key.
+        # An error message includes the value only if it is a file name. Any other value could be a private key.
         is_file = len(value.split()) == 1 or os.path.exists(path)
         try:
             text = decode_compose_file(read_at_most(path, KEY_FILE_BYTES_MAX)) if is_file else value

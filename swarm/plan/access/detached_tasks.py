@@ -69,7 +69,7 @@ def stop_tasks_of_tokens(view: StoreView, name: str, token_ids: Collection[str])
 
 
 def _explain_lost_permission(view: StoreView, user: User | None, task: Task) -> str:
-    """Return why the task's author, who is None if removed, may not run the task. Return an empty string if they may."""
+    """Return why `user` may no longer run the task, or "" if they still may. `user` is None if the user was removed."""
     if user is None:
         return f"user {get_detaching_user(task)} was removed"
     if user.access is UserRole.ADMIN or (spec := view.spec_of(task)) is None:

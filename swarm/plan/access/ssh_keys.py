@@ -69,7 +69,7 @@ def _names_account(patterns: list[str]) -> bool:
 
 
 def _spares_account(patterns: list[str]) -> bool:
-    """Return whether a deny list of sshd admits the account from some address."""
+    """Return whether the account is absent from a deny list of sshd. Patterns of the form `USER@HOST` are ignored."""
     return not any(fnmatchcase(LOGIN_ACCOUNT, pattern) for pattern in patterns)
 
 

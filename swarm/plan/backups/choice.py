@@ -130,8 +130,9 @@ def find_rival_cluster_backup(chosen: TaggedSnapshot, snapshots: Sequence[Tagged
     for other in snapshots:
         if get_snapshot_writer(other.tags) in ("", writer) or not 0 <= chosen.at - other.at < DOUBT_WINDOW_S:
             continue
-        # The operator has chosen between the two before, with a recovery or by taking the target back from a twin. A
-        # new cluster's claim is no such choice: it may be a reinstallation that lacks the data.
+        # Skip the other cluster's backup if the operator has already chosen between the two clusters, by running a
+        # recovery or by taking the target back from a twin. A new cluster that claims the target does not count as such
+        # a choice, because it may be a reinstallation that lacks the data.
         is_related = other.tags.get(CLUSTER_TAG) == cluster or writer != cluster
         if not (is_related and math.floor(other.at) <= max(first_at, sole_since)):
             return other

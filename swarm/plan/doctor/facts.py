@@ -180,7 +180,7 @@ class MachineFacts:
     has_plain_backup: bool = field(default=False, metadata=ungated("an older leader does not report it"))
     """True if the host has the backup from before an upgrade, and it is not encrypted."""
     has_leftover_backup: bool = field(default=False, metadata=ungated("an older leader does not report it"))
-    """True if the host has the backup from before an upgrade, although the node is not held."""
+    """True if the backup from before an upgrade remains, although the node is no longer held at the old version."""
 
     @property
     def disk(self) -> DiskSpace:
@@ -215,7 +215,7 @@ class NodeFacts:
     missing_address: MissingAddress | None = field(default=None, metadata=ungated("`notes` reports a lost address"))
     """Set if this is a manager whose host does not have the address that it advertises."""
     firewalls: tuple[Denial, ...] = field(default=(), metadata=ungated("an older leader suggests iptables commands"))
-    """The denials of `UNNAMED_PORTS`, which show the host's firewalls that are closed by default."""
+    """The denials of port 0 (`UNNAMED_PORTS`). They identify the host's firewalls that deny traffic by default."""
 
 
 @frozen

@@ -83,7 +83,7 @@ class InboundPorts:
 
 @frozen
 class _Closure:
-    """The denials that one finding reports."""
+    """The key by which denials are grouped. Denials that share these properties are reported in one finding."""
 
     firewall: Firewall
     check: Check

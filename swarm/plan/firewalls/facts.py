@@ -30,7 +30,7 @@ class InboundPort:
 
 
 UNNAMED_PORTS = InboundPort("tcp", 0), InboundPort("tcp", 0, is_ipv6=True)
-"""A port that no rule names, in each family."""
+"""TCP port 0 in IPv4 and IPv6. No rule is written for this port, so checking it shows a firewall's default behavior."""
 
 
 @frozen
@@ -51,7 +51,7 @@ class Firewall:
 
 @frozen
 class Denial:
-    """A port that a firewall closes to clients in general. No rule for this particular port admits anybody."""
+    """A port that a firewall blocks for arbitrary clients, and that no port-specific rule opens to any client."""
 
     port: InboundPort
     firewall: Firewall

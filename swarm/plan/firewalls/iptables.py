@@ -78,7 +78,7 @@ def _parse_rule(text: str, chains: dict[str, list[Rule]]) -> Rule | None:
             condition = _parse_condition(option, value)
             if option in _PORT_OPTIONS and not is_negated:
                 rule = evolve(rule, names_port=sum(map(len, _parse_ports(value))) <= NAMED_PORTS_MAX)
-        except ValueError:  # A file may have the names of hosts and services.
+        except ValueError:  # A saved rules file may contain host and service names, which are not resolved.
             condition = match_perhaps
         rule = evolve(rule, conditions=(*rule.conditions, negate(condition) if is_negated else condition))
     return rule

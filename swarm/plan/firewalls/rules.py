@@ -1,8 +1,8 @@
-"""Follows the first packet of a connection through the rules of a firewall, whatever their syntax. Pure.
+"""Simulates how a firewall handles the first packet of a connection, for both iptables and nftables rules. Pure.
 
-The main path is that of a stranger, whose address is in no rule. A rule that applies only to some clients, or whose
-condition is not understood, opens a side path. **A port counts as closed only if that is certain**, so a side path can
-admit clients, but never denies any.
+The main path through the rules is the one taken by a client whose address appears in no rule. A rule that applies only
+to some clients, or whose condition is not understood, starts a side path that is followed separately. **A port counts
+as closed only if that is certain**, so a side path can show that clients are admitted, but a denial on it is ignored.
 """
 
 from __future__ import annotations
@@ -21,9 +21,13 @@ Network: TypeAlias = IPv4Network | IPv6Network
 CLIENT_PORT = 40_000
 """A typical source port."""
 NAMED_PORTS_MAX = 100
-"""The most ports that a range may have for its rule to count as naming each of them."""
+"""The maximum number of destination ports that a rule can match and still count as port-specific (`Rule.names_port`).
+
+A port-specific rule that admits some clients, such as a load balancer, shows that the port was restricted on purpose,
+so the port is not reported as closed. A rule for a wide range, such as 1024-65535, does not show that.
+"""
 STEPS_MAX = 100_000
-"""The number of rules after which a packet's fate counts as unknown. Side paths can multiply."""
+"""The maximum number of rules to evaluate for one packet, across all side paths. Beyond it, the port counts as open."""
 
 
 @frozen
@@ -73,7 +77,7 @@ class Rule:
 
     @property
     def is_ban(self) -> bool:
-        """Whether the rule denies only some clients. Such rules close no port, and a host may have 50,000."""
+        """Whether the rule denies only the listed sources. Such rules close no port, and a host may have 50,000."""
         return self.action is Action.DENY and self.sources is not None and not self.excludes_sources
 
 
@@ -91,7 +95,7 @@ class Filter:
 
 @frozen
 class Refusal:
-    """How a filter denies a stranger's packet."""
+    """How a filter denies a packet from a client whose address appears in no rule."""
 
     rule: Rule
     """The last rule of the filter's own chain that the packet reaches. At the chain's end, its position and line are 0."""
@@ -113,12 +117,14 @@ class _Path:
     names_port: bool = False
     is_accepted: bool = False
     rejoins_at: int = 0
-    """The height of the stack at which a side path is back on the path that it has left."""
+    """The stack depth at which a side path rejoins the path that it branched from, and need not be followed further."""
 
 
 def find_refusal(filter: Filter, packet: Packet) -> Refusal | None:
-    """Return how the filter denies the packet. Return None if it may admit a stranger, or if a rule names the port and
-    admits certain clients, such as a load balancer.
+    """Return how the filter denies the packet, or None if the port does not count as closed.
+
+    It does not count as closed if an arbitrary client may be admitted, or if a port-specific rule admits certain
+    clients, such as a load balancer.
     """
     walk = _Walk(filter, packet)
     refusal = walk.follow(_Path(((filter.chain, 0),)))
@@ -167,7 +173,7 @@ class _Walk:
         return None
 
     def _match(self, rule: Rule, path: _Path) -> bool:
-        """Return whether the rule applies to the path, and start a side path for the clients for which the answer differs."""
+        """Return whether the rule applies to the path. Start a side path for clients that it may treat differently."""
         results = [condition(self._packet) for condition in rule.conditions]
         if False in results:
             return False
@@ -178,7 +184,7 @@ class _Walk:
             if listed:
                 self.side_paths.append(evolve(path, sources=listed, names_port=path.names_port or rule.names_port))
             return True
-        # The rule applies only to the listed clients, or only perhaps.
+        # The rule applies only to the listed clients, or it has a condition that may or may not match.
         if rule.action is not Action.DENY and (listed or not is_limited):
             rejoins_at = len(path.stack) if rule.action is Action.JUMP else path.rejoins_at
             side_path = evolve(path, sources=listed if is_limited else path.sources, rejoins_at=rejoins_at)

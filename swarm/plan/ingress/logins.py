@@ -15,7 +15,11 @@ LOGINS_MAX = 1_000
 """The maximum number of logins in a secret. Every proxy keeps an entry for each login of each host that uses it."""
 _UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _PASSWORD_HASH_PATTERN = re.compile(rb"[^:]+:(\$(apr1|1|2[abxy]|5|6)\$|\{SHA\})\S{20,}")
-"""Matches a login with a password hash that release 0.3 refused too. It applies to a secret that is in use."""
+"""Matches a `user:password` line whose password is a hash in one of the formats that release 0.3 already rejected.
+
+A secret that the service already uses is checked with this pattern instead of the broader `_ANY_HASH_PATTERN`, so that
+a secret that 0.3 accepted does not block an update or a rollback.
+"""
 _ANY_HASH_PATTERN = re.compile(
     rb"""[^:]+:[\s"']*"""
     rb"((\\?\$){1,2}(apr1|[1567y]|2[abxy]?|gy|sha1|scrypt|argon2\w+|pbkdf2[\w-]*)\\?\$|\{S?(SHA\d*|MD5)\})\S{20,}"

@@ -126,9 +126,10 @@ def propose_records(
 
 
 def record_older_secrets(view: StoreView, name: str) -> Transaction:
-    """Return the transaction that records a whole path as private if an older version has shipped a secret for it.
+    """Return the transaction that marks as private each project path that an older version shipped in a secret.
 
-    Commit it before the stack is removed. Afterward, nothing would show which of the path's files were private.
+    Older versions did not record which files were private, so the whole path is marked. Commit the transaction before
+    the stack is removed, because the secrets are the only evidence that the path had private files.
     """
     paths = read_paths(view, name)
     shipped = [it for it in view.files.all() if SHIPPED_LABEL in it.labels and it.labels.get(STACK_LABEL) == name]
@@ -138,7 +139,10 @@ def record_older_secrets(view: StoreView, name: str) -> Transaction:
 
 
 def find_disclosures(view: StoreView, declaration: StackDeclaration) -> Iterator[Conflict]:
-    """Yield a conflict for each config in which an older client would ship a path that was private as a whole."""
+    """Yield a conflict for each config that would expose a project path that is recorded as entirely private.
+
+    Only declarations from older clients are checked, because those clients do not read the record.
+    """
     paths = view.stacks.get_paths(declaration.name)
     if declaration.paths is not None or paths is None:
         return

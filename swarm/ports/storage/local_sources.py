@@ -108,7 +108,10 @@ class LocalSource:
         return f"{pluralize(self.file_count, 'file')}, {format_size(self.size_bytes)}"
 
     def hide(self, is_private: Callable[[Entry], bool]) -> LocalSource:
-        """Return a copy in which the chosen entries are private too. A directory's content must be chosen with it."""
+        """Return a copy in which the public entries that match `is_private` are private.
+
+        If `is_private` matches a directory, it must also match everything in that directory.
+        """
         hidden = {entry.path: entry for entry in self.public if is_private(entry)}
         public = tuple([entry for entry in self.public if entry.path not in hidden])
         return evolve(self, public=public, private=(*self.private, *hidden.values()))

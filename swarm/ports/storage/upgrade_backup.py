@@ -22,7 +22,10 @@ def read_upgrade_backup_header(state_dir: Path) -> backup.BackupHeader | None:
 
 
 def encrypt_upgrade_backup(state_dir: Path, passphrase: str) -> bool:
-    """Encrypt the backup in place if it is unencrypted, and return whether it was. Raises OSError and BackupError."""
+    """Encrypt the backup in place. Return False if it is missing or already encrypted.
+
+    Raises OSError and BackupError.
+    """
     header = read_upgrade_backup_header(state_dir)
     if header is None or header.sealed:
         return False

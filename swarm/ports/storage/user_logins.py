@@ -57,7 +57,10 @@ class UserLogin:
     """The SSH addresses of the managers (`model/ssh_routes.py`). If there are none, the managers are dialed directly."""
 
     def is_renewal_due(self, now: float) -> bool:
-        """Return whether to renew the certificate. A `renew_at` over one interval away, from an older release, is due."""
+        """Return whether to renew the certificate now.
+
+        Renewal is also due if `renew_at` is more than one interval in the future, as an older release may have set it.
+        """
         return not 0 < self.renew_at - now <= RENEWAL_INTERVAL_S + 1
 
 

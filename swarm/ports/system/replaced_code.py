@@ -34,8 +34,10 @@ def list_replaced_code(pid: int) -> frozenset[str]:
 
 
 def list_outdated_programs() -> tuple[str, ...]:
-    """Return the names of the node's programs that run replaced code: this daemon as `swarm`, `wireguard-go`, and under
-    systemd also the plain processes.
+    """Return the names of the node's programs whose executable or libraries have been replaced since they started.
+
+    This checks the daemon (reported as `swarm`) and `wireguard-go`. Under systemd, it also checks the other processes
+    in the daemon's unit, such as tasks that run as plain processes.
     """
     unit = _UNIT_CGROUP_PATTERN.search(processes.read_cgroup_paths(os.getpid()))
     names = set()

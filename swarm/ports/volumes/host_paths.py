@@ -51,7 +51,7 @@ def survey_path(path: str) -> HostPath:
 
 
 def read_small_tree(path: str) -> HostPath:
-    """Return the kind of a path, whether it is private, and its files unless they exceed `SMALL_TREE_BYTES_MAX`."""
+    """Return a path's kind, its `HostPath.private_path`, and its files unless they exceed `SMALL_TREE_BYTES_MAX`."""
     kind, root = _classify_path(path), Path(path).resolve()
     if kind not in (HostPathKind.FILE, HostPathKind.DIRECTORY):
         return HostPath(kind)

@@ -176,7 +176,7 @@ class WatchRelease(Subscribe[ReleaseProgress]):
 @audited(AuditScope.DENIALS)
 @frozen
 class ListPathRecords(Request[PathHistory]):
-    """List what the project paths of a stack mean, even if the stack has been removed."""
+    """Get the record of how a stack's project paths were resolved in earlier deploys, even if the stack was removed."""
 
     name: str
 
