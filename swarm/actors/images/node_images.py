@@ -138,7 +138,8 @@ class NodeImages:
                 except OSError as error:
                     log.warning("cannot start the image transfer process: %s", error)
                 nursery.cancel_scope.cancel()
-            self._started = trio.Event()
+            if self._started.is_set():  # otherwise requests may still be waiting for this event
+                self._started = trio.Event()
             log.warning("the image transfer process has exited; restarting it")
             await trio.sleep(RESTART_DELAY_S)
 

@@ -6,10 +6,11 @@ from types import SimpleNamespace
 from typing import cast
 
 import pytest
+import trio
 
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.context import NodeContext
-from swarm.actors.images.node_images import NodeImages
+from swarm.actors.images.node_images import RESTART_DELAY_S, NodeImages
 from swarm.executors.base import TemporaryError
 from swarm.executors.capabilities import SharedImage
 from swarm.transfer import messages as transfer
@@ -82,3 +83,29 @@ async def test_digest_under_another_name_is_recorded_under_its_offered_name() ->
     with pytest.raises(TemporaryError):
         await make_node_images(holders, FailureKind.TEMPORARY, orders).bring(IMAGE)
     assert [(order.image, order.assigns_name) for order in orders] == [(f"blog-app:latest@sha256:{'a' * 64}", False)]
+
+
+async def test_request_continues_once_a_process_that_failed_to_start_is_running(autojump_clock) -> None:
+    errors = [OSError("Address already in use")]
+
+    async def run(credentials: object, cluster_id: str, started: trio.Event) -> None:
+        if errors:
+            raise errors.pop()
+        started.set()
+        await trio.sleep_forever()
+
+    async def ask(request: object, on_progress: object = None) -> object:
+        return transfer.ImageInventory((), 4243, "", False)
+
+    images = NodeImages(
+        cast(NodeContext, SimpleNamespace(credentials=None, cluster_id="c")),
+        cast(ManagerPool, SimpleNamespace()),
+        cast(TransferService, SimpleNamespace(has_saved_state=lambda: False, run=run, ask=ask)),
+        lambda: None,
+    )
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(images.run)
+        start = trio.current_time()
+        await images.ask_transfer(transfer.GetImageInventory())
+        assert trio.current_time() - start == RESTART_DELAY_S
+        nursery.cancel_scope.cancel()
