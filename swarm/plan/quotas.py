@@ -210,6 +210,22 @@ def _describe_excess(user: User, total: QuotaUsage, requested: QuotaUsage, befor
 
 
 # --- secrets, configs and shipped files --------------------------------------------------------------------------------
+def describe_history_quota_excess(view: StoreView, user: User, new_files: Sequence[ClusterFile]) -> str:
+    """Describe how storing `new_files` would exceed the user's allowance for earlier versions, or return an empty string."""
+    if user.quota is None or (limit := user.quota.memory_bytes) is None:
+        return ""
+    if all(_measure_version(file) <= CREDENTIAL_BYTES_MAX for file in new_files):
+        return ""
+    versions = [*_list_owned_files(view, user), *new_files]
+    earlier_bytes = sum(map(_measure_version, versions)) - _measure_latest_versions(versions)
+    if earlier_bytes <= limit:
+        return ""
+    return (
+        f"{format_size(earlier_bytes)} of memory for earlier versions of secrets, configs and shipped files, but the "
+        f"quota is {format_size(limit)}"
+    )
+
+
 def describe_file_quota_excess(
     view: StoreView,
     user: User,
@@ -229,14 +245,7 @@ def describe_file_quota_excess(
     before = sum(_compute_spec_usage(view, old, old_meter).memory_bytes for _, old in specs)
     requested = sum(_compute_spec_usage(view, new, new_meter).memory_bytes for new, _ in specs)
     stored = [] if is_rollback else _list_owned_files(view, user)
-    versions = [] if is_rollback else [*stored, *new_files]
-    latest_bytes = _measure_latest_versions(versions)
-    earlier_bytes = sum(map(_measure_version, versions)) - latest_bytes
-    if earlier_bytes > limit and any(_measure_version(file) > CREDENTIAL_BYTES_MAX for file in new_files):
-        return (
-            f"{format_size(earlier_bytes)} of memory for earlier versions of secrets, configs and shipped files, but the "
-            f"quota is {format_size(limit)}"
-        )
+    latest_bytes = 0 if is_rollback else _measure_latest_versions([*stored, *new_files])
     if (requested <= before and latest_bytes <= _measure_latest_versions(stored)) or (
         is_rollback and compute_user_usage(view, user).memory_bytes > limit
     ):

@@ -30,7 +30,12 @@ from swarm.plan.access.revisions import choose_confinement, find_refused_require
 from swarm.plan.access.volumes import find_linked_foreign_volume, find_newly_replicated_volume
 from swarm.plan.ingress.conflicts import DepartingRoutes
 from swarm.plan.ownership import resolve_user
-from swarm.plan.quotas import describe_file_quota_excess, describe_quota_excess, find_missing_limits
+from swarm.plan.quotas import (
+    describe_file_quota_excess,
+    describe_history_quota_excess,
+    describe_quota_excess,
+    find_missing_limits,
+)
 from swarm.plan.requests.in_use import find_current_consumers
 from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.refusals import (
@@ -209,8 +214,11 @@ def _check_file_quota(
         return  # an automatic rollback returns to what ran a moment ago, and refusing it would keep the failed version
     is_rollback = (release is not None and release.is_restoring) or any(it.rollback is not None for it in revisions)
     specs = [(revision.spec, _find_current_spec(view, revision.service_id)) for revision in revisions]
-    if excess := describe_file_quota_excess(view, user, specs, files, is_rollback=is_rollback):
-        subject = f"{files[0].kind.value} {files[0].name}" if files else f"service {revisions[0].spec.name}"
+    if not is_rollback and (excess := describe_history_quota_excess(view, user, files)):
+        hint = (
+            f"remove unused secrets or configs, which deletes their earlier versions too; {suggest_quota_change(user)}"
+        )
+    elif excess := describe_file_quota_excess(view, user, specs, files, is_rollback=is_rollback):
         # A release stores its files before it changes any service, so it cannot make room for them itself.
         hint = (
             "first scale down, lower a limit with `swarm svc update NAME --limit-memory AMOUNT`, or remove services, "
@@ -222,6 +230,7 @@ def _check_file_quota(
                 "files that an older command has shipped count as the maximum: upgrade the command and deploy a change "
                 f"to them, or {hint}"
             )
-        raise SwarmError(
-            ErrorCode.DENIED, f"with {subject}, the stacks of {user.name} would use {excess}", {"hint": hint}
-        )
+    else:
+        return
+    subject = f"{files[0].kind.value} {files[0].name}" if files else f"service {revisions[0].spec.name}"
+    raise SwarmError(ErrorCode.DENIED, f"with {subject}, the stacks of {user.name} would use {excess}", {"hint": hint})

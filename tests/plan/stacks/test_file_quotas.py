@@ -147,8 +147,9 @@ def test_stored_versions_are_bounded(kind: FileKind) -> None:
     for digit in (b"2", b"3"):
         commit(world, update_file(world.store, UpdateFile(kind, "shop_a", data + digit), AUTHOR, world.now))
     for update in (UpdateFile(kind, "shop_a", data), UpdateFile(kind, "shop_a", None, {"only": "a label"})):
-        with pytest.raises(SwarmError, match=r"for earlier versions.* the quota is 1 MiB"):
+        with pytest.raises(SwarmError, match=r"for earlier versions.* the quota is 1 MiB") as refusal:
             commit(world, update_file(world.store, update, AUTHOR, world.now))
+        assert refusal.value.details["hint"].startswith("remove unused secrets or configs")
     commit(world, remove_files(set_quota(world, 0).store, kind, ["shop_a"]))
 
 
