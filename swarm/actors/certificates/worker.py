@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TypeAlias
 
 import trio
@@ -33,11 +34,10 @@ from swarm.model.store.view import StoreView
 from swarm.plan.certificates import orders, steps
 from swarm.plan.certificates.address_check import (
     BALANCER_POLL_INTERVAL_S,
-    BALANCER_WAIT_S,
     CHECK_INTERVAL_S,
     drop_private_addresses,
     evaluate_probes,
-    may_be_idle_balancer,
+    should_wait_for_balancer,
 )
 from swarm.plan.certificates.problems import AcmeError, Problem, explain_acme_error
 from swarm.plan.certificates.rate_limits import TokenQueues, list_obsolete_buckets
@@ -55,6 +55,8 @@ log = logging.getLogger(__name__)
 COMMIT_TIMEOUT_S = 20.0
 ORDERS_MAX = 8
 """The maximum number of hosts for which the leader talks to the CA at once."""
+BALANCER_WAITS_MAX = 32
+"""The maximum number of hosts that wait for a load balancer at once. Each occupies one of the issuer's jobs."""
 REDIRECT_CHECK_INTERVAL_S = 3600.0
 SYNCHRONIZE_RETRY_DELAY_S = 600.0
 TOKEN_BYTES = 32
@@ -109,6 +111,7 @@ class CertificateWorker:
         self._account_lock = trio.Lock()
         self._synchronize_lock = trio.Lock()
         self._order_slots = trio.Semaphore(ORDERS_MAX)
+        self._balancer_slots = trio.Semaphore(BALANCER_WAITS_MAX)
 
     async def run_step(self, host: str, timers: HostTimers) -> float:
         """Run the host's next step, and return the seconds until the following step is due. A change in the store may
@@ -282,14 +285,15 @@ class CertificateWorker:
             encode_base64url(self._ports.entropy.bytes(TOKEN_BYTES)),
             self._get_account(client).thumbprint,
         )
-        record = steps.get_record(self._view(), host)
-        is_first_check = not record.chain and not record.failing_since
-        deadline = trio.current_time() + (BALANCER_WAIT_S if is_first_check and not proxy_problem else 0.0)
-        while True:
-            results = await probes.probe_challenge(internet, host, addresses, http_port, token, thumbprint)
-            if trio.current_time() >= deadline or not may_be_idle_balancer(results, self._list_node_addresses()):
-                break
-            await trio.sleep(BALANCER_POLL_INTERVAL_S)
+        probe = partial(probes.probe_challenge, internet, host, addresses, http_port, token, thumbprint)
+        record, started_at = steps.get_record(self._view(), host), trio.current_time()
+        results = await probe()
+        if not proxy_problem and self._balancer_slots.value:
+            async with self._balancer_slots:
+                node_addresses = self._list_node_addresses()
+                while should_wait_for_balancer(record, results, node_addresses, trio.current_time() - started_at):
+                    await trio.sleep(BALANCER_POLL_INTERVAL_S)
+                    results = await probe()
         problem = evaluate_probes(host, results, self._list_node_addresses() if results else (), http_port)
         if problem is not None and addresses and proxy_problem:
             return addresses, Problem(CertificateProblem.NO_PROXY, proxy_problem)

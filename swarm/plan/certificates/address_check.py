@@ -14,7 +14,7 @@ from enum import Enum, auto
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from swarm.classes import frozen
-from swarm.model.certificates import CertificateProblem
+from swarm.model.certificates import CertificateProblem, HostCertificate
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.plan.certificates import problems
 from swarm.plan.certificates.problems import Problem
@@ -25,6 +25,7 @@ BALANCER_WAIT_S, BALANCER_POLL_INTERVAL_S = 15.0, 1.0
 ADDRESSES_MAX = 32
 """The maximum number of addresses of one host that are checked."""
 REDIRECT_STATUSES = (301, 302, 303, 307, 308)
+GATEWAY_ERROR_STATUSES = (502, 503, 504)
 
 _METADATA_ADDRESSES = frozenset(
     map(ip_address, ("100.100.100.200", "168.63.129.16", "192.0.0.192", "fd00:ec2::254", "fd20:ce::254"))
@@ -90,15 +91,22 @@ def select_addresses(addresses: Iterable[str]) -> list[str]:
     return sorted(set(addresses), key=lambda address: (":" in address, address))[:ADDRESSES_MAX]
 
 
-def may_be_idle_balancer(results: Iterable[ProbeResult], node_addresses: Collection[str]) -> bool:
-    """Return True if the host may lead to a load balancer that forwards nothing yet: all tested addresses are silent,
-    and none is a node's.
+def should_wait_for_balancer(
+    record: HostCertificate, results: Iterable[ProbeResult], node_addresses: Collection[str], elapsed_s: float
+) -> bool:
+    """Return True if a check that began `elapsed_s` ago should probe again, because the host may lead to a load balancer
+    that forwards nothing yet.
 
-    The proxies start with the cluster's first route, and a balancer uses them only after several health checks.
+    The proxies start with the cluster's first route, and a balancer uses them only after several health checks. Until
+    then it is silent, or answers with a gateway error. Only a host's first check waits.
     """
+    if record.chain or record.failing_since or elapsed_s >= BALANCER_WAIT_S:
+        return False
     tested = [result for result in results if result.outcome is not ProbeOutcome.NO_ROUTE]
     return bool(tested) and all(
-        result.outcome is ProbeOutcome.NO_RESPONSE and result.address not in node_addresses for result in tested
+        result.address not in node_addresses
+        and (result.outcome is ProbeOutcome.NO_RESPONSE or result.status in GATEWAY_ERROR_STATUSES)
+        for result in tested
     )
 
 

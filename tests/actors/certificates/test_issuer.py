@@ -172,11 +172,20 @@ async def test_one_address_that_is_silent_from_inside_does_not_delay_the_order(h
     assert harness.get().chain and not harness.get().problem
 
 
+@pytest.mark.parametrize("changes_leader", [False, True])
+@pytest.mark.parametrize("status", [None, 502, 503, 504])
 @scenario
-async def test_first_order_waits_for_the_health_checks_of_a_load_balancer(harness: Harness = NO_HARNESS) -> None:
+async def test_first_order_waits_for_the_health_checks_of_a_load_balancer(
+    status: int | None, changes_leader: bool, harness: Harness = NO_HARNESS
+) -> None:
     proxy = harness.internet.servers.pop(ADDRESS)
+    if status is not None:
+        harness.internet.servers[ADDRESS] = make_server(lambda request: InternetResponse(status))
     await harness.route(HOST)
-    await trio.sleep(12)
+    await trio.sleep(6)
+    if changes_leader:
+        harness.elect()
+    await trio.sleep(6)
     assert not harness.ca.orders and not harness.get().problem
     harness.internet.servers[ADDRESS] = proxy
     await trio.sleep(10)
@@ -509,6 +518,17 @@ async def test_hosts_that_never_answer_do_not_delay_others(
     await harness.route(*[f"h{number}.example.org" for number in range(40)])
     await trio.sleep(305)
     await obtain_certificate(harness)
+
+
+@scenario
+async def test_hosts_that_wait_for_a_load_balancer_leave_jobs_for_others(harness: Harness = NO_HARNESS) -> None:
+    hosts = [f"h{number}.example.org" for number in range(2 * issuer.JOBS_MAX)]
+    harness.internet.records |= dict.fromkeys(hosts, (OTHER_ADDRESS,))
+    await harness.route(*hosts, has_dns=False)
+    await trio.sleep(0.1)
+    await harness.route(HOST)
+    await trio.sleep(BALANCER_WAIT_S)
+    assert harness.get().chain
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "10.1.2.3", "fd00::7", "::ffff:192.168.0.1"])

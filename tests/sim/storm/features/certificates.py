@@ -15,6 +15,7 @@ from swarm.ca.server_certificates import validate_server_certificate
 from swarm.model.certificates import CertificateProblem, HostCertificate
 from swarm.model.changes import Kind
 from swarm.model.events import Event
+from swarm.plan.certificates.address_check import BALANCER_WAIT_S
 from swarm.plan.certificates.steps import get_record, needs_automatic_certificate
 from swarm.plan.ingress.proxy_state import ProxyState
 from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse
@@ -36,7 +37,9 @@ class Certificates(Feature):
 
     def before_boot(self) -> None:
         self._clock = SimClock()
-        self._internet = SimInternet(servers={LOAD_BALANCER: make_proxy_server(self._pick_proxy_state)})
+        self._forward = make_proxy_server(self._pick_proxy_state)
+        self._forwards_at = 0.0
+        self._internet = SimInternet(servers={LOAD_BALANCER: self._balance})
         self._ca = FakeAcmeCa(self._internet, self._clock.now)
         self._ca.before, self._ca.after = self._fail_request, self._lose_response
         self._internet.servers[self._ca.url.split("/")[2]] = self._serve
@@ -50,6 +53,13 @@ class Certificates(Feature):
         """Return the state of a random running proxy, which may lag behind the store."""
         states = [node.machine.proxy.served for node in self.world.nodes.values() if node.machine.proxy.served]
         return self.draw.pick(states) if states else None
+
+    async def _balance(self, request: InternetRequest) -> InternetResponse:
+        if self.story.is_calm or trio.current_time() >= self._forwards_at:
+            return await self._forward(request)
+        if self.draw.one_in(2):
+            raise InternetError("connection reset by peer")
+        return InternetResponse(503)
 
     async def _serve(self, request: InternetRequest) -> InternetResponse:
         if "/challenge/" in request.url and request.url.replace("/challenge/", "/order/") not in self._committed_orders:
@@ -69,13 +79,19 @@ class Certificates(Feature):
             raise InternetError("connection reset by peer")
 
     def actions(self) -> Sequence[Action]:
-        return (self.publish_dns, self.renew, self.set_custom, self.remove_custom, self.list_certificates)
+        requests = (self.renew, self.set_custom, self.remove_custom, self.list_certificates)
+        return (self.publish_dns, self.restart_balancer, *requests)
 
     def _list_hosts(self) -> list[str]:
         return sorted(self.store.routes.list_hosts())
 
     async def publish_dns(self) -> None:
         self._internet.records |= dict.fromkeys(self._list_hosts(), (LOAD_BALANCER,))
+        await trio.lowlevel.checkpoint()
+
+    async def restart_balancer(self) -> None:
+        """Forward nothing until the load balancer's health checks have passed."""
+        self._forwards_at = trio.current_time() + self.draw.uniform(0.0, 2 * BALANCER_WAIT_S)
         await trio.lowlevel.checkpoint()
 
     async def renew(self) -> None:
