@@ -40,3 +40,13 @@ def test_purge_removes_only_its_own_nodes_ssh_keys(tmp_path: Path, owner: str, s
     keys.write_text(f'# Written by swarm; state-dir="{owner}"\n')
     purge(tmp_path)
     assert keys.exists() is stays
+
+
+def test_purge_removes_the_ssh_keys_of_a_state_directory_behind_a_link(tmp_path: Path) -> None:
+    (moved := tmp_path / "srv/swarm").mkdir(parents=True)
+    (tmp_path / "var/lib").mkdir(parents=True)
+    (tmp_path / "var/lib/swarm").symlink_to(moved)
+    (keys := tmp_path / "etc/swarm-login/.ssh/authorized_keys").parent.mkdir(parents=True)
+    keys.write_text('# node="/srv/swarm"\n')
+    assert f"{moved} stays" in purge(tmp_path)
+    assert moved.exists() and not keys.exists()
