@@ -28,6 +28,7 @@ from swarm.plan.services.order import (
     is_ready_to_take_over,
     may_update_start_first,
     needs_room_of,
+    needs_standby,
 )
 from swarm.plan.services.readiness import await_image, has_pulled_image
 from swarm.plan.services.restart import (
@@ -208,7 +209,7 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
         ctx,
         slot,
         make_task_reason(ReasonCode.NODE_DOWN if lost else ReasonCode.RESTARTED, text, task),
-        origin=_choose_lost_task_origin(ctx, task) if lost else TaskOrigin.RESTART,
+        origin=_choose_restart_origin(ctx, slot, task),
         restarts=get_inherited_restarts(ctx, task) if lost else compute_restart_count(task, revision, policy),
         revision=revision,
         start_after=Instant(ctx.now + delay_s) if delay_s else NEVER,
@@ -218,12 +219,18 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
     return True
 
 
-def _choose_lost_task_origin(ctx: ServiceContext, task: Task) -> TaskOrigin:
-    """Return the origin for the replacement of a task that ended through no fault of its own. An interrupted step of an
-    update is repeated, so that a bad version is still noticed after a reboot.
-    """
-    is_interrupted = ctx.is_update_step(task) and task.status.state is TaskState.SHUTDOWN
-    return TaskOrigin.UPDATE if is_interrupted else TaskOrigin.LOSS
+def _choose_restart_origin(ctx: ServiceContext, slot: Slot, task: Task) -> TaskOrigin:
+    """Return the origin for the replacement of a terminated task."""
+    origin = TaskOrigin.LOSS if task.status.state in NODE_LOSS_STATES else TaskOrigin.RESTART
+    if not ctx.is_update_step(task):
+        return origin
+    # An interrupted step of an update is repeated, so that a bad version is still noticed after a reboot.
+    if task.status.state is TaskState.SHUTDOWN:
+        return TaskOrigin.UPDATE
+    # Only a step waits for the old task to stop. A standby that has failed is not repeated, or it would count twice.
+    is_failed_standby = origin is TaskOrigin.RESTART and task.desired is TaskState.READY
+    must_wait = any(needs_standby(ctx, other, TaskOrigin.UPDATE) for other in slot.live)
+    return TaskOrigin.UPDATE if must_wait and not is_failed_standby else origin
 
 
 # --- slots with several live tasks ---------------------------------------------------------------------------------

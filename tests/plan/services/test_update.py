@@ -231,6 +231,31 @@ def test_blocked_start_first_update_suggests_stop_first_and_resumes_with_it(mode
     assert world.update_state() is UpdateState.COMPLETED
 
 
+@pytest.mark.parametrize("end", [TaskState.FAILED, TaskState.SHUTDOWN, TaskState.ORPHANED])
+def test_replacement_of_a_start_first_step_obeys_a_later_stop_first_order(end: TaskState) -> None:
+    world = World("a b", all=[*planners(), Scheduler()])
+    world.create(spec(mode=Replicated(1)))
+    world.pass_time(10)
+    update = UpdateConfig(order=UpdateOrder.START_FIRST, monitor_s=1, failure_action=FailureAction.CONTINUE)
+    world.declare(spec(mode=Replicated(1), version="2", update=update))
+    world.settle()
+    old, step = world.live()
+    world.report(step.id, TaskState.STARTING)
+    world.declare(evolve(world.service().spec, update=evolve(update, order=UpdateOrder.STOP_FIRST)))
+    world.report(step.id, end)
+    world.settle()
+    # A task that may run could be placed and started before the next plan stops it.
+    assert all(task.desired is not TaskState.RUNNING for task in world.tasks() if task.id != old.id)
+    assert len(world.tasks()) == 3
+    world.stubborn.add(old.id)
+    world.pass_time(30)
+    assert world.task(old.id).status.state is TaskState.RUNNING
+    assert [task.status.state for task in world.live()] == [TaskState.READY]
+    world.stubborn.clear()
+    world.pass_time(30)
+    assert world.programs() == ["2"] and world.update_state() is UpdateState.COMPLETED
+
+
 @pytest.mark.parametrize("parallelism", [1, 2, 0])
 @pytest.mark.parametrize(("nodes", "replicas"), [("a", 2), ("a", 4), ("a b", 3), ("a b c", 7)])
 def test_unplaceable_replicas_do_not_block_an_update(nodes: str, replicas: int, parallelism: int) -> None:
@@ -520,3 +545,20 @@ def test_automatic_rollback_does_not_restore_what_a_deployer_may_not_add(stacks,
     else:
         world.pass_time(60)
     assert world.update_state() is state
+
+
+def test_paused_start_first_rollback_keeps_the_task_that_works() -> None:
+    """Once a rollback has paused, the update's order applies again, which is stop-first here."""
+    rollback = UpdateConfig(order=UpdateOrder.START_FIRST, monitor_s=5)
+    world = World("a b", all=[*planners(), Scheduler()])
+    world.create(evolve(spec(mode=Replicated(1)), rollback=rollback))
+    world.pass_time(10)
+    world.declare(evolve(spec(mode=Replicated(1), version="2"), rollback=rollback))
+    world.pass_time(30)
+    world.broken.add("1")
+    world.roll_back()
+    world.pass_time(30)
+    assert world.programs() == ["2"] and world.update_state() is UpdateState.ROLLBACK_PAUSED
+    world.broken.clear()
+    world.pass_time(120)
+    assert world.programs() == ["1"]
