@@ -34,6 +34,7 @@ MISTAKES_RANGE = (3, 6)
 PATIENCE = "12s"
 """How long the operator waits for a command before trying something else."""
 EMPTY_START = "would start without the data"
+ANONYMOUS_RETURN = "to the existing data in an anonymous volume, and leaves behind"
 RECOVERY_S = 180
 """Seconds within which a correct file must lead to a database that accepts writes."""
 
@@ -150,6 +151,9 @@ class CarelessOperator:
         output = self._deploy(self._first, *flags)
         if output.code and f"could mean volume {self._first.volume_name} " in output.text:
             output = self._deploy(evolve(self._first, path_kind="volume"), *flags)  # as the error advises
+        elif output.is_refusal and len(self._ledger.histories) > 1 and ANONYMOUS_RETURN in output.text:
+            # The first file names no storage, so the cluster cannot tell this return from a forgotten mount.
+            output = self._deploy(self._first, *flags, "--yes")
         if output.code:
             self._ledger.fail(f"no way back: deploying the first file failed: {output.text[-400:]}")
         self._wait_for_original("no way back", audit=True)

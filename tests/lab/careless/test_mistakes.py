@@ -31,6 +31,14 @@ def test_mistakes_lose_no_acknowledged_write(site, database, seeds):
         assert not ledger.violations, "\n".join(ledger.violations)
 
 
+def test_original_returns_after_a_volume_has_hidden_it(site):
+    """The database starts in its image's volume, a second one starts in a named volume, and the mount is removed again."""
+    seed, ledger = "219440014", Ledger()
+    site.run_mistakes(seed, draw_first_file(seed, SERVERS[:1], [Storage.NAMED, *PORTABLE_STORAGES]), ledger, log)
+    assert not ledger.violations, "\n".join(ledger.violations)
+    assert len(ledger.histories) == 2
+
+
 def test_moves_lose_no_acknowledged_write(site, seeds):
     for seed in map(str, seeds(budget_s=100)):
         ledger = Ledger()
