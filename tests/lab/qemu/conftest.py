@@ -13,6 +13,8 @@ import pytest
 
 from tests.lab.qemu.shop import FIRST_SERVICES, Shop, open_shop
 
+HAS_FAILED = pytest.StashKey[bool]()
+
 
 class SharedShop:
     """Keeps one shop between tests."""
@@ -36,11 +38,16 @@ def shared() -> Iterator[SharedShop]:
         yield opened
 
 
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
+    """Record a failure for the teardown. The session's count is too late, since `setup_retries.py` delays the reports."""
+    if call.excinfo is not None:
+        item.stash[HAS_FAILED] = True
+
+
 @pytest.fixture(autouse=True)
 def discard_after_failure(request: pytest.FixtureRequest, shared: SharedShop) -> Iterator[None]:
-    failures = request.session.testsfailed
     yield
-    if request.session.testsfailed > failures:
+    if request.node.stash.get(HAS_FAILED, False):
         shared.close()
 
 
