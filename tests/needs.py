@@ -15,6 +15,7 @@ import os
 import shutil
 import socket
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterable
 from functools import cache, partial
@@ -98,6 +99,11 @@ def _probe_loop_disk(file_system: str) -> str:
     return ""
 
 
+def _probe_mlock() -> str:
+    lock_all = "import ctypes, sys; sys.exit(ctypes.CDLL(None).mlockall(1) and 'a process may not lock its memory')"
+    return probe_command(sys.executable, "-c", lock_all)
+
+
 def _probe_browser() -> str:
     from tests.commands.ui.browser import chromium  # imports a WebSocket client, which few test runs need
 
@@ -129,6 +135,7 @@ FEATURES = {
     ),
     "user-namespace": Feature(("unshare",), partial(probe_command, "unshare", "--map-root-user", "--mount", "true")),
     "tmpfs": Feature(("root", "unshare"), _probe_tmpfs),
+    "mlock": Feature(probe=_probe_mlock),
     "ipv6": Feature(probe=lambda: "" if socket.has_dualstack_ipv6() else "this machine has no IPv6"),
     "browser": Feature(probe=_probe_browser),
     # The ACME test server and its DNS server. They run only in network namespaces without Internet access.

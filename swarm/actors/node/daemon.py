@@ -31,7 +31,7 @@ from swarm.ports.network.net import DialError
 from swarm.ports.storage.daemon_log import rotate_log
 from swarm.ports.storage.paths import CONTAINERS_SOCKET, DOCKER_SOCKET_NAME, SOCKET_NAME, default_state_dir
 from swarm.ports.system.machine import raise_open_files_limit
-from swarm.ports.system.memory import discard_generated_source, release_free_pages
+from swarm.ports.system.memory import discard_generated_source, lock_code_pages, release_free_pages
 from swarm.runtime.errors import ActorFailed, ErrorCode, SwarmError
 from swarm.wire.messages.node import NodeStatusView
 
@@ -69,6 +69,8 @@ With Python's default of 5 ms, a commit under load takes twice as long (measured
 
 LOG_CHECK_INTERVAL_S = 5.0
 """Seconds between checks of the log file's size."""
+CODE_LOCK_INTERVAL_S = 60.0
+"""Seconds between searches for libraries that were loaded late, as at a promotion."""
 STDERR_FD = 2
 PINGS_PER_WATCHDOG_TIMEOUT = 4
 
@@ -188,6 +190,7 @@ async def _run_until_signal(
         nursery.start_soon(collect_oldest_generation)
         nursery.start_soon(_limit_log, config.state_dir)
         nursery.start_soon(_ping_watchdog, started)
+        nursery.start_soon(_keep_code_in_memory, started)
         await adopt_survivors(config.state_dir)
         if config.standby:
             from swarm.actors.node.standby import run_standby as run
@@ -205,6 +208,13 @@ async def _ping_watchdog(started: trio.Event) -> None:
     while watchdog.timeout_s:
         watchdog.ping()
         await trio.sleep(watchdog.timeout_s / PINGS_PER_WATCHDOG_TIMEOUT)
+
+
+async def _keep_code_in_memory(started: trio.Event) -> None:
+    await started.wait()
+    while True:
+        lock_code_pages()
+        await trio.sleep(CODE_LOCK_INTERVAL_S)
 
 
 async def _limit_log(state_dir: Path) -> None:

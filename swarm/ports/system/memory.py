@@ -1,15 +1,19 @@
-"""Frees memory that a long-running process no longer uses."""
+"""Frees the memory that a long-running process no longer uses, and keeps its code from being paged out."""
 
 from __future__ import annotations
 
 import ctypes
 import gc
 import linecache
+from contextlib import suppress
+from pathlib import Path
 
 from swarm.ports.system.syscalls import load_libc
 
 IMPORT_GC_THRESHOLD_ALLOCATIONS = 2_000
 """The number of allocations between garbage collections while a daemon loads its code."""
+MLOCK_ONFAULT = 1
+"""The `mlock2` flag that locks a page only once it is in use, so that the process does not grow."""
 
 
 def collect_import_garbage() -> None:
@@ -40,3 +44,19 @@ def release_free_pages() -> None:
     """
     if trim := getattr(load_libc(), "malloc_trim", None):
         trim(ctypes.c_size_t(0))
+
+
+def lock_code_pages() -> None:
+    """Keep the used pages of the interpreter and of the libraries loaded so far in memory, as far as that is allowed.
+
+    Before the kernel kills a process for memory, it evicts the pages of programs, and every process then waits for the
+    disk at each step. That can last for minutes. The heap is left unlocked, or `release_free_pages` could not shrink it.
+    """
+    if not (mlock2 := getattr(load_libc(), "mlock2", None)):
+        return
+    with suppress(OSError):
+        for line in Path("/proc/self/maps").read_bytes().split(b"\n")[:-1]:
+            addresses, permissions, _, _, inode, *_ = line.split()
+            if inode != b"0" and permissions.startswith(b"r") and permissions.endswith(b"p"):
+                start, end = (int(address, 16) for address in addresses.split(b"-"))
+                mlock2(ctypes.c_void_p(start), ctypes.c_size_t(end - start), ctypes.c_uint(MLOCK_ONFAULT))

@@ -79,6 +79,12 @@ def test_unit_holds_processes(shop: Shop) -> None:
         assert int(score) < 0 if name in protected else int(score) == 0, f"{name} has oom_score_adj {score}"
 
 
+def test_unit_is_exempt_from_needrestart(shop: Shop) -> None:
+    """The line that the unit writes has passed through systemd's quoting and the shell's."""
+    written = shop.server.run("cat /etc/needrestart/conf.d/trio-swarm.conf")
+    assert written == "$nrconf{override_rc}{qr(^swarm[.]service)} = 0;"
+
+
 def test_reboot_stops_tasks_in_order(shop: Shop) -> None:
     """Reboot over SSH. Dependents stop first, each with its own signal and its whole grace period, and names still resolve."""
     shop.run(f"echo {DRAIN_S} >{FOLDER}/drain-seconds")
