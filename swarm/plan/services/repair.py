@@ -320,6 +320,8 @@ def _may_stop_for_step(ctx: ServiceContext, step: Task, old_tasks: list[Task], r
     """Return True if `step` is the new task of an update that has become stop-first, and the old tasks may stop for it
     now. If the step's image must be pulled first, add that request to `repair`.
     """
+    if ctx.is_halted and step.restarts:
+        return False  # The new version has already failed in this slot.
     if not ctx.is_halted and any(is_ready_to_take_over(ctx, step, task) for task in old_tasks):
         return True
     running = [] if step.node_id else [task for task in old_tasks if task.is_up]

@@ -256,6 +256,26 @@ def test_replacement_of_a_start_first_step_obeys_a_later_stop_first_order(end: T
     assert world.programs() == ["2"] and world.update_state() is UpdateState.COMPLETED
 
 
+def test_paused_update_keeps_the_old_task_after_a_change_to_stop_first() -> None:
+    world = World("a b", all=[*planners(), Scheduler()])
+    world.create(spec(mode=Replicated(1)))
+    world.pass_time(10)
+    update = UpdateConfig(order=UpdateOrder.START_FIRST, monitor_s=1, failure_action=FailureAction.PAUSE)
+    world.declare(spec(mode=Replicated(1), version="2", update=update))
+    world.settle()
+    old, step = world.live()
+    world.report(step.id, TaskState.STARTING)
+    world.declare(evolve(world.service().spec, update=evolve(update, order=UpdateOrder.STOP_FIRST)))
+    world.report(step.id, TaskState.FAILED)
+    world.broken.add("2")
+    world.pass_time(300)
+    assert world.update_state() is UpdateState.PAUSED
+    assert world.programs() == ["1"] and world.task(old.id).desired is TaskState.RUNNING
+    world.roll_back()
+    world.pass_time(30)
+    assert [task.id for task in world.live()] == [old.id]
+
+
 @pytest.mark.parametrize("parallelism", [1, 2, 0])
 @pytest.mark.parametrize(("nodes", "replicas"), [("a", 2), ("a", 4), ("a b", 3), ("a b c", 7)])
 def test_unplaceable_replicas_do_not_block_an_update(nodes: str, replicas: int, parallelism: int) -> None:
