@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -75,7 +76,9 @@ class Prometheus:
     def _found(self, expression: str) -> bool:
         try:
             return bool(self.query(expression))
-        except OSError:  # the server is still starting
+        except OSError as error:  # The server is still starting.
+            if isinstance(error, urllib.error.HTTPError):
+                error.close()  # It holds the response, and warns if it is collected while open.
             return False
 
 
