@@ -1,4 +1,4 @@
-"""Runs the HAProxy configuration of `examples/postgres-ha` on loopback, before stand-ins for DNS and the members."""
+"""Runs the HAProxy configuration of `examples/postgres-ha` on loopback, with stand-ins for DNS and the members."""
 
 from __future__ import annotations
 
@@ -25,23 +25,31 @@ NOERROR, NXDOMAIN = 0, 3
 
 
 class Database:
-    """The service `db` before three members. A member sends its name to each client."""
+    """The service `db` in front of three members. A member sends its name to each client."""
 
     def __init__(self, stack: ExitStack, directory: Path, missing_code: int) -> None:
         self.stack, self.missing_code = stack, missing_code
         self.primary, self.resolvable = "pg-2", {"pg-2", "pg-3"}
-        self.resolved: set[str] = set()
+        self.log = directory / "haproxy.log"
         # These sockets reserve the ports on all addresses, and admit only servers that set SO_REUSEADDR too.
         self.port, self.check_port = self._reserve_port(), self._reserve_port()
         resolver = self._serve(UDPServer, ("127.0.0.1", 0), self._answer_query)
         config = (POSTGRES_HA / "config/haproxy.cfg").read_text()
-        config = config.replace("port 8008", f"port {self.check_port}").replace(":8008", f":{self.check_port}")
-        config = config.replace("bind :5432", f"bind 127.0.0.1:{self.port}")
-        config = config.replace("parse-resolv-conf", f"nameserver test 127.0.0.1:{resolver.server_address[1]}")
+        for old, new in {
+            "port 8008": f"port {self.check_port}",
+            ":8008": f":{self.check_port}",
+            "bind :5432": f"bind 127.0.0.1:{self.port}",
+            "parse-resolv-conf": f"nameserver test 127.0.0.1:{resolver.server_address[1]}",
+        }.items():
+            assert old in config
+            config = config.replace(old, new)
         (directory / "haproxy.cfg").write_text(config)
         self.start_member("pg-2")
         self.start_member("pg-3")
-        proxy = stack.enter_context(subprocess.Popen(["haproxy", "-db", "-f", directory / "haproxy.cfg"]))
+        with self.log.open("w") as log:
+            proxy = stack.enter_context(
+                subprocess.Popen(["haproxy", "-db", "-f", directory / "haproxy.cfg"], stderr=log)
+            )
         stack.callback(proxy.terminate)
 
     def _reserve_port(self) -> int:
@@ -68,7 +76,6 @@ class Database:
         is_known, record = name in self.resolvable, b""
         if is_known and question[-4:-2] == b"\0\1":
             record = struct.pack("!HHHIH", 0xC00C, 1, 1, 1, 4) + socket.inet_aton(ADDRESSES[name])
-            self.resolved.add(name)
         header = struct.pack("!5H", 0x8180 | (NOERROR if is_known else self.missing_code), 1, bool(record), 0, 0)
         sender.sendto(query[:2] + header + question + record, client)
 
@@ -100,15 +107,19 @@ class Database:
         except OSError as error:
             return repr(error)
 
-    def list_answers(self, name: str) -> set[str]:
+    def resolve_and_collect_answers(self, name: str) -> set[str]:
         """Give the member an address. Return the clients' answers until the proxy has had time to check it."""
         self.resolvable.add(name)
-        answers, deadline = [], float("inf")
+        answers = []
         with ThreadPoolExecutor(100) as clients:
-            while time.monotonic() < deadline:
+
+            def connect_and_read_log() -> bool:
                 answers.append(clients.submit(self.ask_name))
-                if name in self.resolved:
-                    deadline = min(deadline, time.monotonic() + 3)
+                return ADDRESSES[name] in self.log.read_text()
+
+            wait_until(connect_and_read_log, "the proxy knows the member's address", 30)
+            for _ in range(60):
+                answers.append(clients.submit(self.ask_name))
                 time.sleep(0.05)
         return {answer.result() for answer in answers}
 
@@ -124,11 +135,11 @@ def database(request, tmp_path) -> Iterator[Database]:
 
 def test_new_member_gets_clients_only_as_the_primary(database: Database) -> None:
     database.start_member("pg-1")
-    assert database.list_answers("pg-1") == {"pg-2"}
+    assert database.resolve_and_collect_answers("pg-1") == {"pg-2"}
     database.primary = "pg-1"
     wait_until(lambda: database.ask_name() == "pg-1", "the proxy has found the new primary")
 
 
 def test_no_client_waits_for_a_new_member_that_does_not_answer(database: Database) -> None:
     database.drop_packets("pg-1")
-    assert database.list_answers("pg-1") == {"pg-2"}
+    assert database.resolve_and_collect_answers("pg-1") == {"pg-2"}
