@@ -38,6 +38,8 @@ REQUEST_INTERVAL_S = 0.2
 CONNECT_TIMEOUT_S = 1.0
 """Seconds that each of the proxy's connection attempts takes to fail."""
 DAEMON_DOWNTIME_S = 2.0
+PROXY_WORK_S_MAX = 0.4
+"""The most seconds that a proxy takes to apply a change. It must apply two changes within a task's stop delay."""
 STORY_S_MAX = 7200.0
 """Longer than all of the operator's timeouts together."""
 _Peer = tuple[SimMachine, SimulatedTask]
@@ -69,6 +71,8 @@ class ReleasesStory:
         shell = CommandLine(world)
         cluster = SimulatedSite(world, shell)
         await world.boot(managers=1, workers=len(NODES) - 1)
+        for name, node in world.nodes.items():
+            node.machine.proxy.work_s = Random(f"proxy {world.seed} {name}").uniform(0, PROXY_WORK_S_MAX)
         operator, visits, run = self._plan(world.seed, cluster)
         with trio.move_on_after(STORY_S_MAX) as limit:
             await shell.host(run)

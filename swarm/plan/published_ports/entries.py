@@ -6,8 +6,9 @@ of its tasks is running. A node's nftables maps are derived from these entries a
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Collection, Iterable, Mapping
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from swarm.classes import frozen
 from swarm.model.addresses.subnets import VXLAN_PORT
@@ -94,7 +95,7 @@ class Backend:
 @frozen(weakref_slot=False)
 class StoppingBackend:
     """A routed task that has been told to stop, but still runs. It gets only the connections that ask for it
-    (`versions.py`). Older nodes ignore this entry.
+    (`versions.py`), and those to a port whose route is gone. Older nodes ignore this entry.
     """
 
     id: str
@@ -145,6 +146,7 @@ class MeshTable:
         """The entries that refer to each port, by ID."""
         self._stopping: dict[str, Backend] = {}
         """The tasks of the `StoppingBackend` entries, by the entry's ID."""
+        self._stopping_by_port: dict[PortKey, dict[str, Backend]] = {}
         self._to_reserve: frozenset[PortKey] | None = None
         """The cached result of `get_ports_to_reserve`, or None if it must be recomputed."""
 
@@ -158,7 +160,16 @@ class MeshTable:
         return entry if isinstance(entry, Backend) else None
 
     def list_ports(self) -> Collection[PortKey]:
-        return self._by_port.keys()
+        """Return the ports of all services and tasks, including the hidden ports of stopping tasks."""
+        return ChainMap[PortKey, Any](self._by_port, self._stopping_by_port).keys()
+
+    def _get_port_entries(self, port: PortKey) -> Mapping[str, PortPublisher | Backend]:
+        """Return the entries that decide where a port leads, by ID.
+
+        A hidden port that no service or running task has any more leads to its stopping tasks. Its route may have moved
+        to another service, which the proxies learn separately, and a request never changes its port.
+        """
+        return self._by_port.get(port) or self._stopping_by_port.get(port, {})
 
     def is_hidden(self, port: PortKey) -> bool:
         """Return True if the port is the hidden port of a route, which only the ingress proxies may reach.
@@ -167,7 +178,7 @@ class MeshTable:
         service has the port. If one service publishes the port and another uses it as a hidden port, it counts as
         published.
         """
-        lines = self._by_port.get(port, {}).values()
+        lines = self._get_port_entries(port).values()
         deciding = [line for line in lines if isinstance(line, PortPublisher)] or lines
         return bool(deciding) and all(_hides_port(line, port) for line in deciding)
 
@@ -196,7 +207,7 @@ class MeshTable:
         same number as the hidden port of a route are excluded, and vice versa.
         """
         is_hidden = self.is_hidden(port)
-        lines = {id: line for id, line in self._by_port.get(port, {}).items() if _hides_port(line, port) is is_hidden}
+        lines = {id: line for id, line in self._get_port_entries(port).items() if _hides_port(line, port) is is_hidden}
         holders = {id for id, line in lines.items() if isinstance(line, PortPublisher)}
         backends = [
             line
@@ -217,7 +228,7 @@ class MeshTable:
 
     def list_stopping_backends(self, port: PortKey) -> list[Backend]:
         """Return the stopping tasks behind a hidden port that are on reachable nodes."""
-        return self._filter_reachable(port, self._stopping.values())
+        return self._filter_reachable(port, self._stopping_by_port.get(port, {}).values())
 
     def _filter_reachable(self, port: PortKey, backends: Iterable[Backend]) -> list[Backend]:
         lines = self._by_port.get(port, {})
@@ -272,11 +283,12 @@ class MeshTable:
         self.port = change.port or VXLAN_PORT
         if change.is_full:
             self.has_full_state = True
-            touched.update(self._by_port)
+            touched.update(self.list_ports())
             self.peers.clear()
             self._entries.clear()
             self._by_port.clear()
             self._stopping.clear()
+            self._stopping_by_port.clear()
         away = self._away
         for id in change.gone:
             self.peers.pop(id, None)
@@ -295,8 +307,11 @@ class MeshTable:
                 touched.add(mapping.key)
                 self._by_port.setdefault(mapping.key, {})[line.id] = line
         for entry in change.stopping:
+            touched.update(self._remove_entry(entry.id))
             self._stopping[entry.id] = entry.backend
-            touched.update(mapping.key for mapping in entry.backend.hidden)
+            for mapping in entry.backend.hidden:
+                touched.add(mapping.key)
+                self._stopping_by_port.setdefault(mapping.key, {})[entry.id] = entry.backend
         if change.is_full or change.publishers or len(self._by_port) != count:
             self._to_reserve = None
         return touched
@@ -308,7 +323,7 @@ class MeshTable:
 
     def _remove_entry(self, id: str) -> list[PortKey]:
         if id in self._stopping:
-            return [mapping.key for mapping in self._stopping.pop(id).hidden]
+            return self._remove_stopping_entry(id)
         line = self._entries.pop(id, None)
         keys = [] if line is None else [mapping.key for mapping in line.mappings]
         for key in keys:
@@ -318,6 +333,14 @@ class MeshTable:
                 self._by_port.pop(key, None)
             elif not any(isinstance(other, PortPublisher) for other in lines.values()):
                 self._to_reserve = None  # the remaining tasks now decide whether the port is hidden
+        return keys
+
+    def _remove_stopping_entry(self, id: str) -> list[PortKey]:
+        keys = [mapping.key for mapping in self._stopping.pop(id).hidden]
+        for key in set(keys):
+            del self._stopping_by_port[key][id]
+            if not self._stopping_by_port[key]:
+                del self._stopping_by_port[key]
         return keys
 
 

@@ -35,7 +35,14 @@ from swarm.model.states import PortProtocol
 from swarm.plan.networks.lost_peers import TcpConnection
 from swarm.plan.networks.names import NetworkPeer
 from swarm.plan.published_ports.elements import NftMap, NftMapContent
-from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortMapping, PortPublisher
+from swarm.plan.published_ports.entries import (
+    Backend,
+    MeshChange,
+    MeshTable,
+    PortMapping,
+    PortPublisher,
+    StoppingBackend,
+)
 from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.network.tools import LinkError
 from swarm.ports.published_ports.data_plane import MeshOwnedByOtherNode, MeshTopology
@@ -344,6 +351,30 @@ async def test_restarted_mesh_actor_resumes_from_the_received_state(autojump_clo
         await scope.start("mesh", lambda: Mesh(ME, node.plane, node.address_of, node.table, Highest(), node.underlay))
         await trio.sleep(1)
         assert node.port == "goto pick-2"
+
+
+@pytest.mark.parametrize("number", [1, NEIGHBOUR.number])
+async def test_stopping_task_of_a_removed_service_is_routed_to_until_its_entry_is_gone(autojump_clock, number):
+    node, stopping = Node(), StoppingBackend("a-stopping", evolve(OWN, node=number, ways=(), hidden=HIDDEN))
+
+    def list_tasks():
+        return [value for (name, _), value in node.plane.content.items() if name is NftMap.TASKS]
+
+    async with node.life():
+        await node.ref.tell(PortsAssigned(MeshChange(True, (*NODES, NEIGHBOUR), stopping=(stopping,))))
+        await trio.sleep(1)
+        assert list_tasks() == [f"{OWN.address} . {HIDDEN[0].target}"]
+    node.plane.content.clear()
+    async with open_scope("agent") as scope:
+        node.ref = await scope.start(
+            "mesh", lambda: Mesh(ME, node.plane, node.address_of, node.table, Highest(), node.underlay)
+        )
+        await trio.sleep(1)
+        assert list_tasks() == [f"{OWN.address} . {HIDDEN[0].target}"]
+        assert (NftMap.PORTS, "tcp . 61000") not in node.plane.content
+        await node.tell(gone=(stopping.id,))
+        await trio.sleep(1)
+        assert node.plane.place is None
 
 
 async def test_a_task_is_used_once_it_accepts_connections(autojump_clock: Any) -> None:

@@ -7,11 +7,12 @@ commands, but not their timing.
 from __future__ import annotations
 
 import shlex
+import ssl
 import subprocess
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from functools import partial
 from random import Random
 
@@ -23,9 +24,11 @@ from tests.careless.site_sequence import SiteOperator
 from tests.careless.visits import Visits
 from tests.dataplane.https import PrivateCa
 from tests.lab.careless.commands import log
+from tests.lab.ledger import Ledger
 from tests.lab.machines import Lab
 from tests.lab.releases.images import SERVERS, build_base_image, write_project
 from tests.lab.releases.visitors import run_visitors
+from tests.lab.traffic import Browser, run_traffic
 
 pytestmark = [pytest.mark.lab, pytest.mark.needs("curl")]
 
@@ -62,6 +65,28 @@ def test_releases_among_other_commands_lose_no_request(lab, seeds):
     for seed in map(str, seeds(budget_s=30)):
         server = Random(seed).choice(list(SERVERS))
         check_site(lab, server, f"{server}{seed}", seed, SiteOperator.run_mistakes)
+
+
+@pytest.mark.soak
+def test_renamed_service_loses_no_request(lab):
+    """The requests are dense enough that some arrive between a node's update of its mesh and that of its proxy."""
+    site, first, ledger = LabSite(lab, "gunicorn"), SiteFile("renamed"), Ledger()
+    tls, draw = ssl.create_default_context(cafile=lab.folder / ROOTS_FILE), Random(1)
+
+    def visit(_item: str) -> None:
+        with closing(Browser(first.host, draw.choice(lab.nodes).address, tls)) as browser:
+            browser.fetch("/")
+
+    try:
+        assert site.deploy(first, ()).code == 0
+        with run_traffic(lab.network.hub, ledger, visit, interval_s=0.015, visitors_max=64):
+            for service in ("app", "web") * 2:
+                assert site.deploy(SiteFile(first.stack, service), ("--prune",)).code == 0
+            assert site.run_command(("stack", "rollback", first.stack)).code == 0
+    finally:
+        site.run_command(("stack", "rm", first.stack))
+    log(f"{len(ledger.orders)} requests, {len(ledger.list_failed())} failed")
+    assert ledger.list_confirmed() and ledger.list_failed() == []
 
 
 def check_site(lab: Lab, server: str, stack: str, seed: str, operate: Callable[[SiteOperator], None]) -> None:

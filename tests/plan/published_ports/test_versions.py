@@ -8,13 +8,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.addresses.published_ports import TaskChoice
-from swarm.model.changes import Create, Update
+from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import NodeNumber, RevisionNumber, ServiceId, TaskId
 from swarm.model.labels import STOP_DELAY_LABEL
 from swarm.model.objects import Revision
 from swarm.model.specs import ContainerSpec, Placement, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
-from swarm.plan.published_ports.entries import Backend
+from swarm.plan.published_ports.entries import Backend, MeshChange
 from swarm.plan.published_ports.versions import PortTasks, build_choice_elements
 from tests.plan.published_ports.test_directory import NODES, Cluster
 from tests.plan.published_ports.test_hidden_ports import CONTAINER, KEY, MAPPINGS, make_routed_cluster
@@ -103,3 +103,21 @@ def test_task_whose_address_may_be_reused_cannot_be_chosen(has_crashed: bool) ->
     cluster.task("b", "shop", NODES[1])
     state = TaskState.FAILED if has_crashed else TaskState.RUNNING
     assert change_task(cluster, "b", desired=TaskState.SHUTDOWN, state=state) == (["a"], [])
+
+
+@pytest.mark.parametrize("is_removed", [True, False], ids=["service removed", "route removed"])
+@pytest.mark.parametrize("change", [MeshChange(gone=("a-stopping",)), MeshChange(is_full=True)], ids=["delta", "full"])
+def test_port_without_a_service_stays_hidden_and_leads_to_its_stopping_tasks(is_removed, change) -> None:
+    cluster = make_routed_cluster()
+    cluster.task("b", "shop", NODES[1])
+    cluster.read()
+    if is_removed:
+        cluster.apply(Delete(Kind.SERVICE, SHOP))
+    else:
+        revise(cluster, evolve(CONTAINER, routes=()))
+    assert change_task(cluster, "a", desired=TaskState.SHUTDOWN, state=TaskState.RUNNING)[0] == ["b"]
+    assert change_task(cluster, "b", desired=TaskState.SHUTDOWN, state=TaskState.RUNNING)[0] == ["a", "b"]
+    assert change_task(cluster, "b", desired=TaskState.SHUTDOWN, state=TaskState.SHUTDOWN)[0] == ["a"]
+    assert cluster.table.is_hidden(KEY)
+    assert KEY in cluster.table.apply_change(change)
+    assert (cluster.table.list_backends(KEY), cluster.table.is_hidden(KEY)) == ([], False)
