@@ -56,6 +56,7 @@ def replace_moving_tasks(
     """
     fresh = [task for task in usable_tasks if ctx.is_clean(task)]
     final = find_abandoned_task(ctx, slot, repair.given_up)
+    has_running_fresh_task = any(ctx.is_clean(task) and task.is_up for task in moving_tasks)
     for task in reversed(moving_tasks):
         code, cause = _get_move_reason(ctx, task)
         successors = fresh if ctx.is_clean(task) else usable_tasks
@@ -78,6 +79,8 @@ def replace_moving_tasks(
                     repair.stop(task, code, f"{cause}; {error}")
                 else:
                     repair.mark_waiting(task, f"{cause}; keeps running: {error}")
+        elif has_running_fresh_task and not ctx.is_clean(task):
+            continue  # the up-to-date task's replacement serves both, whereas this task's could be outdated again
         elif tie := _find_drain_obstacle(ctx, task):
             advice = format_release_advice(ctx.view, tie, ctx.spec.name)
             repair.mark_waiting(task, f"{cause}; keeps running: {describe_tied_data(tie)} cannot be moved; {advice}")

@@ -95,6 +95,8 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
     active = [task for task in slot.live if not task.status.state.is_terminal]
     moving = [task for task in active if not slot.node and must_leave_node(ctx, task)]
     usable = [task for task in active if task not in moving]
+    if len(slot.live) > 1 and (reduction := _keep_one_version(ctx, slot, usable)):
+        return reduction
     if wanted := next((task for task in moving if ctx.is_clean(task) and task.is_up), None):
         # After a rollback, the moving task's replacement is outdated. Stop it before another replacement is created.
         starting = [task for task in usable if _is_move_replacement(ctx, task) and not task.is_up]
@@ -234,6 +236,35 @@ def _choose_restart_origin(ctx: ServiceContext, slot: Slot, task: Task) -> TaskO
 
 
 # --- slots with several live tasks ---------------------------------------------------------------------------------
+def _keep_one_version(ctx: ServiceContext, slot: Slot, usable_tasks: list[Task]) -> SlotRepair | None:
+    """Reduce a slot to one version if its up-to-date task needs a replacement that may not run beside an outdated task.
+
+    This happens after a rollback, or a change to stop-first, while both versions are in the slot. Otherwise return None.
+
+    If the outdated task is the only one that serves, the up-to-date task is given up. The slot is then outdated like any
+    other, so the update replaces it, with its usual protection against a version that does not start.
+    """
+    if ctx.is_halted or ctx.is_job or any(map(ctx.is_clean, usable_tasks)) or is_update_attempted(ctx, slot.tasks):
+        return None
+    fresh = [task for task in slot.live if ctx.is_clean(task)]
+    outdated = [task for task in usable_tasks if not may_update_start_first(ctx, task)]
+    if not outdated or (kept := select_task_to_keep(fresh)) is None:
+        return None
+    repair = SlotRepair()
+    if all(_may_replace_outdated_task(ctx, kept, task) for task in outdated):
+        stop_other_tasks(kept, outdated, repair)
+    else:
+        stop_other_tasks(outdated[-1], fresh, repair)
+        repair.ended += [task for task in fresh if task.status.state.is_terminal]
+    return repair
+
+
+def _may_replace_outdated_task(ctx: ServiceContext, task: Task, outdated_task: Task) -> bool:
+    """Return True if stopping `outdated_task` interrupts nothing, because it does not run or `task` does its work."""
+    is_reachable = ctx.get_task_node_condition(task) is not NodeCondition.LOST
+    return not outdated_task.is_up or (is_reachable and may_take_over(ctx, task, outdated_task))
+
+
 def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: SlotRepair) -> list[Task]:
     """Stop the slot's surplus tasks, and return the tasks that are kept.
 
