@@ -56,7 +56,6 @@ def replace_moving_tasks(
     """
     fresh = [task for task in usable_tasks if ctx.is_clean(task)]
     final = find_abandoned_task(ctx, slot, repair.given_up)
-    has_running_fresh_task = any(ctx.is_clean(task) and task.is_up for task in moving_tasks)
     for task in reversed(moving_tasks):
         code, cause = _get_move_reason(ctx, task)
         successors = fresh if ctx.is_clean(task) else usable_tasks
@@ -79,8 +78,8 @@ def replace_moving_tasks(
                     repair.stop(task, code, f"{cause}; {error}")
                 else:
                     repair.mark_waiting(task, f"{cause}; keeps running: {error}")
-        elif has_running_fresh_task and not ctx.is_clean(task):
-            continue  # the up-to-date task's replacement serves both, whereas this task's could be outdated again
+        elif _is_superseded(ctx, task, moving_tasks):
+            continue
         elif tie := _find_drain_obstacle(ctx, task):
             advice = format_release_advice(ctx.view, tie, ctx.spec.name)
             repair.mark_waiting(task, f"{cause}; keeps running: {describe_tied_data(tie)} cannot be moved; {advice}")
@@ -99,6 +98,14 @@ def replace_moving_tasks(
         else:
             outcome = f"{shorten_id(final.id)} {describe_termination(final)} and is not restarted"
             repair.mark_waiting(task, f"{cause}; not moved again: {outcome}")
+
+
+def _is_superseded(ctx: ServiceContext, task: Task, moving_tasks: list[Task]) -> bool:
+    """Return True if an outdated task gets no replacement, because an up-to-date task that runs or was rolled back to
+    gets one. Its own replacement could be outdated too, and would be stopped at once.
+    """
+    fresh = filter(ctx.is_clean, moving_tasks)
+    return not ctx.is_clean(task) and any(other.is_up or other.revision < task.revision for other in fresh)
 
 
 def _move_member(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *, has_replacement: bool) -> None:

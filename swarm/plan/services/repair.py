@@ -2,10 +2,11 @@
 
 All input comes from the task records, so every leader reaches the same decision. The steps, in order:
 
-1. Terminated tasks are restarted or given up on.
-2. Tasks on drained and lost nodes are replaced, and stopped once the replacement is running (see `moves.py`).
-3. If several tasks could fill the slot, only one is kept.
-4. A task created with the desired state READY is started once its delay has expired and its predecessors have stopped.
+1. After a rollback, a withdrawn task that would run beside a replacement is stopped.
+2. Terminated tasks are restarted or given up on.
+3. Tasks on drained and lost nodes are replaced, and stopped once the replacement is running (see `moves.py`).
+4. If several tasks could fill the slot, only one is kept.
+5. A task created with the desired state READY is started once its delay has expired and its predecessors have stopped.
 
 A new task never starts alongside one that was asked to stop, unless that task is overdue or lost.
 """
@@ -237,32 +238,27 @@ def _choose_restart_origin(ctx: ServiceContext, slot: Slot, task: Task) -> TaskO
 
 # --- slots with several live tasks ---------------------------------------------------------------------------------
 def _keep_one_version(ctx: ServiceContext, slot: Slot, usable_tasks: list[Task]) -> SlotRepair | None:
-    """Reduce a slot to one version if its up-to-date task needs a replacement that may not run beside an outdated task.
+    """Return the changes that leave one version in a slot after a rollback, or None if the slot may keep both.
 
-    This happens after a rollback, or a change to stop-first, while both versions are in the slot. Otherwise return None.
-
-    If the outdated task is the only one that serves, the up-to-date task is given up. The slot is then outdated like any
-    other, so the update replaces it, with its usual protection against a version that does not start.
+    The slot may not keep both if its up-to-date task needs a replacement, and that may not run beside the task of the
+    withdrawn version. Normally the withdrawn task stops. If only that task serves, the up-to-date task stops instead.
+    The slot is then outdated like any other, and the rollback has its usual protection against a broken version.
     """
     if ctx.is_halted or ctx.is_job or any(map(ctx.is_clean, usable_tasks)) or is_update_attempted(ctx, slot.tasks):
         return None
     fresh = [task for task in slot.live if ctx.is_clean(task)]
-    outdated = [task for task in usable_tasks if not may_update_start_first(ctx, task)]
-    if not outdated or (kept := select_task_to_keep(fresh)) is None:
+    if (kept := select_task_to_keep(fresh)) is None:
         return None
-    repair = SlotRepair()
-    if all(_may_replace_outdated_task(ctx, kept, task) for task in outdated):
-        stop_other_tasks(kept, outdated, repair)
+    withdrawn = [it for it in usable_tasks if it.revision > kept.revision and not may_update_start_first(ctx, it)]
+    if not withdrawn:
+        return None
+    repair, is_reachable = SlotRepair(), ctx.get_task_node_condition(kept) is not NodeCondition.LOST
+    if all(not task.is_up or (is_reachable and may_take_over(ctx, kept, task)) for task in withdrawn):
+        stop_other_tasks(kept, withdrawn, repair)
     else:
-        stop_other_tasks(outdated[-1], fresh, repair)
+        stop_other_tasks(withdrawn[-1], fresh, repair)
         repair.ended += [task for task in fresh if task.status.state.is_terminal]
     return repair
-
-
-def _may_replace_outdated_task(ctx: ServiceContext, task: Task, outdated_task: Task) -> bool:
-    """Return True if stopping `outdated_task` interrupts nothing, because it does not run or `task` does its work."""
-    is_reachable = ctx.get_task_node_condition(task) is not NodeCondition.LOST
-    return not outdated_task.is_up or (is_reachable and may_take_over(ctx, task, outdated_task))
 
 
 def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: SlotRepair) -> list[Task]:
