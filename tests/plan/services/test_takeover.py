@@ -5,8 +5,9 @@ from attrs import evolve
 
 from swarm.model.changes import Advance
 from swarm.model.objects import TaskStatus
+from swarm.model.readiness import Readiness
 from swarm.model.specs import ContainerSpec, Replicated, Route, ServiceSpec, TaskSpec, UpdateConfig
-from swarm.model.states import TaskState, UpdateOrder
+from swarm.model.states import Availability, TaskState, UpdateOrder
 from swarm.model.store.service_index import ServiceSlots, ServiceTasks
 from tests.plan.world import World
 
@@ -38,3 +39,21 @@ def test_service_is_not_scanned_for_each_slot(monkeypatch, revision, status):
     world.commit(*(Advance(task.id, status=evolve(status, at=world.now)) for task in tasks))
     world.settle()
     assert len(tasks) == REPLICAS and len(scans) < REPLICAS / 2
+
+
+def test_restarted_old_task_is_replaced_once_if_the_order_changes_during_a_drain():
+    world = World("a")
+    world.create(evolve(make_site("web:1"), mode=Replicated(1)))
+    world.run()
+    (old,) = world.live()
+    world.commit(Advance(old.id, status=evolve(old.status, readiness=Readiness(world.now, was_ready=True))))
+    world.hanging = {"web:2"}
+    world.declare(evolve(make_site("web:2"), mode=Replicated(1)))
+    world.run()
+    world.report(old.id, TaskState.FAILED, readiness=Readiness(world.now, was_ready=True))
+    world.pass_time(6)
+    assert [world.program(task) for task in world.live()] == ["web:2", "web:1"]
+    world.set_node("a", availability=Availability.DRAIN)
+    world.declare(evolve(world.service().spec, update=UpdateConfig(order=UpdateOrder.STOP_FIRST)))
+    world.settle()
+    assert len(world.tasks()) <= 5
