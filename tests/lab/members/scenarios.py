@@ -116,7 +116,8 @@ def _try_to_stop(site: Site, spare: Node, awaits_alert: bool) -> None:
         for node, is_down in ((primary, True), (held, False)):
             prediction = site.attempt(f"swarm what-if lose {node.name}")
             assert (f"{site.service} is down" in prediction.stdout + prediction.stderr) == is_down
-        drill = site.attempt(f"swarm drill manager {standby.name} --yes")
+        role = "leader" if standby == site.find_leading_manager() else "manager"
+        drill = site.attempt(f"swarm drill {role} {standby.name} --yes")
         site.note(drill.stderr)
         assert drill.returncode and site.service in drill.stderr
         reboot = site.lab.swarm("node", "reboot", standby.name, "--yes", "--timeout=20s")
