@@ -101,8 +101,10 @@ def replace_moving_tasks(
 
 
 def _is_superseded(ctx: ServiceContext, task: Task, moving_tasks: list[Task]) -> bool:
-    """Return True if an outdated task gets no replacement, because an up-to-date task that runs or was rolled back to
-    gets one. Its own replacement could be outdated too, and would be stopped at once.
+    """Return True if an outdated task needs no replacement, because the slot's up-to-date task gets one.
+
+    That applies if the up-to-date task is running, or is the older of the two, as after a rollback. A replacement for
+    the outdated task could have its old spec, and would then be stopped and created again without end.
     """
     fresh = filter(ctx.is_clean, moving_tasks)
     return not ctx.is_clean(task) and any(other.is_up or other.revision < task.revision for other in fresh)

@@ -238,11 +238,11 @@ def _choose_restart_origin(ctx: ServiceContext, slot: Slot, task: Task) -> TaskO
 
 # --- slots with several live tasks ---------------------------------------------------------------------------------
 def _keep_one_version(ctx: ServiceContext, slot: Slot, usable_tasks: list[Task]) -> SlotRepair | None:
-    """Return the changes that leave one version in a slot after a rollback, or None if the slot may keep both.
+    """Return the changes that keep two versions from running in a slot after a stop-first rollback, or None.
 
-    The slot may not keep both if its up-to-date task needs a replacement, and that may not run beside the task of the
-    withdrawn version. Normally the withdrawn task stops. If only that task serves, the up-to-date task stops instead.
-    The slot is then outdated like any other, and the rollback has its usual protection against a broken version.
+    They are needed if the up-to-date task must be replaced while the slot still has a task of the version that was
+    rolled back. That *withdrawn* task is stopped, unless it is the only one that serves. In that case the up-to-date
+    task is stopped, and the rollback replaces the withdrawn task as it would in any other slot.
     """
     if ctx.is_halted or ctx.is_job or any(map(ctx.is_clean, usable_tasks)) or is_update_attempted(ctx, slot.tasks):
         return None
