@@ -152,7 +152,8 @@ class Releases(Feature):
         whole = self.draw_declaration(may_break=True)
         spec = self.draw.pick(whole.services)
         others = [it for it in whole.services if it is not spec]
-        shared = {use.name for it in others for use in list_used_files(it)}
+        deployed = [it.spec for it in self.store.services() if it.spec.name != spec.name]
+        shared = {use.name for it in (*others, *deployed) for use in list_used_files(it)}
         files = tuple([file for file in whole.files if file.name not in shared])
         part = evolve(whole, files=files, services=(spec,), left_out=tuple([it.name for it in others]), is_partial=True)
         await self._plan_and_send(_build_deploy(part, on_failure=self.draw.pick(tuple(FailurePolicy))))
