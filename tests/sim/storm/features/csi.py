@@ -22,6 +22,8 @@ from tests.sim.storm.features.base import Action, Feature
 from tests.sim.storm.features.containers import with_runtime
 
 VOLUMES = ("shop_disk", "blog_disk")
+REMOVAL_S = 300.0
+"""Seconds to wait for a volume's removal once the faults have ended."""
 
 
 class Csi(Feature):
@@ -85,6 +87,18 @@ class Csi(Feature):
             volume = self.store.volumes.of_drivers.get_by_name(name)
             if volume is not None and volume.spec.availability is not Availability.ACTIVE:
                 await self.story.retry(partial(self._activate, name))
+            if any(name in find_csi_mounts(service.spec) for service in self.store.services()):
+                await self.story.retry(partial(self._create_if_removed, name))
+
+    async def _create_if_removed(self, name: str) -> None:
+        """Create a volume again that a service began to mount during its removal. Updates of that service require it."""
+        find_volume = self.store.volumes.of_drivers.get_by_name
+        with trio.move_on_after(REMOVAL_S):
+            while (volume := find_volume(name)) is not None and volume.step is CsiVolumePhase.DELETING:
+                await trio.sleep(1.0)
+        if find_volume(name) is None:
+            self.world.checkers.probe("mounted volume created again")
+            await self.story.ask_as_admin(CreateCsiVolume(CsiVolumeSpec(name, DRIVER)))
 
     async def _activate(self, name: str) -> None:
         if self.store.volumes.of_drivers.get_by_name(name) is not None:  # its removal may have completed
