@@ -13,6 +13,7 @@ import trio
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, derive_repository_password
 from swarm.model.events import Event
+from swarm.plan.backups.passwords import may_have_former_key
 from swarm.runtime.errors import SwarmError
 from swarm.testing.doubles.restic import MemoryTarget
 from swarm.wire.messages.backups import StartTargetOperations, UpdateBackupTarget
@@ -47,6 +48,13 @@ class PasswordChanges:
         opening = map(self._list_opening, self._storage.repositories)
         return [it[0] for it in opening if {target.password, *target.former_passwords}.isdisjoint(it)]
 
+    def _list_reused(self, target: BackupTarget) -> list[str]:
+        """Return the former passwords that were set again after the restored state had recorded their removal."""
+        catalog = self._story.world.checkers.store.backups.list_repositories() if self._story.restores_backup else ()
+        paths = [it.path for it in catalog if it.target == self._name and not may_have_former_key(target, it)]
+        opening = [self._list_opening(path) for path in paths if path in self._storage.repositories]
+        return [password for passwords in opening for password in passwords if password in target.former_passwords]
+
     def _check_access(self, event: Event) -> None:
         target = self._get_target() if self._was_changed and not self._story.restores_backup else None
         if target is not None and self._list_unknown(target):
@@ -54,8 +62,9 @@ class PasswordChanges:
 
     async def heal(self) -> None:
         """Give a restored cluster the passwords that were set after its state was saved."""
-        target = self._get_target()
-        for password in () if target is None else dict.fromkeys(self._list_unknown(target)):
+        if (target := self._get_target()) is None:
+            return
+        for password in dict.fromkeys(self._list_unknown(target) + self._list_reused(target)):
             current = self._list_opening(CLUSTER_REPOSITORY)[-1]
             request = UpdateBackupTarget(self._name, password=password, new_password=current)
             await self._story.retry(partial(self._story.ask_as_admin, request))
