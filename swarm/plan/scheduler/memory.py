@@ -38,7 +38,7 @@ RETRY_BLOCKED_GROUPS_KEY = "*"
 CONTINUE_PLANNING_KEY = "+"
 """The planner key that resumes the work of a plan that was cut short."""
 CACHED_REQUIREMENTS_MAX = 4096
-"""The maximum number of distinct node requirements to cache. A typical cluster has far fewer, each under 1 KiB."""
+"""The maximum number of node requirements that an idle scheduler caches. A typical cluster has far fewer, each under 1 KiB."""
 
 # Plain ints, because enum lookups cost more than the comparisons, which run for every event in the cluster.
 _FAILED = int(TaskState.FAILED)
@@ -376,8 +376,6 @@ class SchedulerMemory:
         shape = compute_requirements_key(spec, view.networks, view.images, view.files, view.gpus)
         need = self.needs.get(shape)
         if need is None:
-            if len(self.needs) >= CACHED_REQUIREMENTS_MAX:
-                self.needs.clear()
             need = self.needs[shape] = build_requirements(spec, view.networks, view.images, view.files, view.gpus)
         return need
 
@@ -393,6 +391,13 @@ class SchedulerMemory:
             base = self.get_requirements(spec, view)
             need = self.needs[key] = evolve(base, version=max(base.version, version_min))
         return need
+
+    def trim_requirements(self) -> None:
+        """Empty the cache of requirements if it is too large. This waits until no work remains, because a half-built pool
+        is found only through its cached requirements.
+        """
+        if len(self.needs) > CACHED_REQUIREMENTS_MAX and not self.has_work:
+            self.needs.clear()
 
     def get_shared_pool(self, requirements: NodeRequirements) -> NodePool:
         """Return the node pool shared by all services with these requirements, creating it if necessary."""

@@ -96,6 +96,7 @@ class Scheduler:
         if memory.fleet.refresh(view, turn.nodes_left) and memory.load(view, TASKS_LOADED_PER_PLAN_MAX):
             _schedule_pending_work(turn)
         memory.trim_pools()
+        memory.trim_requirements()
         return Plan(
             memory=memory,
             groups=tuple(turn.groups),

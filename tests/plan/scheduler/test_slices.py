@@ -54,3 +54,20 @@ def test_many_nodes_are_read_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     ids = world.tasks("web", 1)
     world.run()
     assert world.where(ids[0]) == "n00"
+
+
+def test_full_requirements_cache_does_not_discard_unfinished_pools(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarm.plan.scheduler.turn.NODES_PER_PLAN_MAX", 1)
+    monkeypatch.setattr("swarm.plan.scheduler.memory.CACHED_REQUIREMENTS_MAX", 1)
+    world = World()
+    world.nodes(3)
+    world.lead()
+    for name, cpus, replicas in (("web", 0.1, 3), ("worker", 0.2, 1)):
+        world.service(name, cpus=cpus, replicas=replicas)
+        world.tasks(name, replicas)
+    for _ in range(50):
+        if world.keys:
+            world.step()
+    assert not world.keys
+    assert [sum(world.spread(name).values()) for name in ("web", "worker")] == [3, 1]
+    assert world.memory is not None and len(world.memory.needs) <= 1
