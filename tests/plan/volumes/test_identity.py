@@ -288,6 +288,45 @@ def test_volume_created_after_the_backup_waits_for_reports_from_all_nodes():
     assert world.where() == ["w2"]
 
 
+def restore_before_the_first_start(newer_node_state):
+    """Return a world that was restored to the moment before the volume's first task started on w1. The task still runs,
+    and w1 reports it before its volumes. The volume has since failed over to w2, which does not report.
+    """
+    world = MarkerWorld("w1 w2")
+    world.silent.add("w1")
+    world.start_on("w1")
+    (task,) = world.store.tasks()
+    assert task.node_id == "w1" and world.volume() is None
+    world.apply(mark_restored_volumes_unverified(world.store))
+    former = start_generation("former")
+    world.put("w1", VolumeMarker(PRIMARY, former))
+    world.put("w2", VolumeMarker(PRIMARY, derive_generation("failover", [former], ())))
+    world.set_node("w2", state=newer_node_state)
+    world.silent.add("w2")
+    world.report(task.id, TaskState.RUNNING)
+    world.run()
+    world.silent.remove("w1")
+    world.pass_time(30)
+    return world
+
+
+def test_volume_that_a_restored_task_reveals_starts_no_task_before_all_reports():
+    world = restore_before_the_first_start(NodeState.READY)
+    world.restart_task()
+    assert world.where() == [] and "waiting for a report from w2" in world.problem()
+    world.silent.clear()
+    world.pass_time(30)
+    assert world.where() == ["w2"]
+
+
+def test_late_newer_data_of_a_volume_that_a_restored_task_reveals_is_a_conflict():
+    world = restore_before_the_first_start(NodeState.DOWN)
+    world.silent.clear()
+    world.set_node("w2", state=NodeState.READY)
+    world.pass_time(60)
+    assert world.where() == ["w1"] and "diverged data on w1 and w2" in world.problem()
+
+
 def test_restored_volume_waits_for_a_former_manager_that_held_a_replica():
     world = make_running_marker_world(nodes="w1 m1")
     world.commit(Update(evolve(world.store.node("m1"), role=Role.MANAGER)))
