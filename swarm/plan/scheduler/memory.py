@@ -393,11 +393,12 @@ class SchedulerMemory:
         return need
 
     def trim_requirements(self) -> None:
-        """Empty the cache of requirements if it is too large. This waits until no work remains, because a half-built pool
-        is found only through its cached requirements.
+        """Drop the cached requirements and their shared pools if there are too many. This waits until no work remains,
+        so that a half-built pool is finished.
         """
         if len(self.needs) > CACHED_REQUIREMENTS_MAX and not self.has_work:
             self.needs.clear()
+            self._pools = {key: pool for key, pool in self._pools.items() if isinstance(key, str)}
 
     def get_shared_pool(self, requirements: NodeRequirements) -> NodePool:
         """Return the node pool shared by all services with these requirements, creating it if necessary."""

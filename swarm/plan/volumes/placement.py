@@ -21,10 +21,9 @@ from swarm.model.ids import Instant, NodeId, ServiceId, Slot
 from swarm.model.objects import NEVER, Service, Task, Volume, VolumeMove, VolumePrimary
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import Replicated, ServiceSpec
-from swarm.model.states import NodeState, TaskState, VolumeMovePhase, VolumeReportState
+from swarm.model.states import NodeState, TaskState, VolumeMovePhase
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.local import RestoreVerification
 from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.consumers import (
@@ -326,16 +325,8 @@ def record_writers(view: StoreView, volume: LocalVolume, stored_volume: Volume |
             and (not _has_generation(updated) or may_add_primary(view, updated))
         ):
             primary = VolumePrimary(id, format_node_name(view, id), is_extra=may_add_primary(view, updated))
-            if not updated.homes and _is_report_awaited(view, id):
-                # The task started after the restored backup was made, so its node need not have the newest data.
-                updated = evolve(updated, verification=RestoreVerification())
             updated = evolve(updated, homes=(*updated.homes, primary), removed_id="")
     return _drop_unused_primaries(view, updated, used) if updated.homes else stored_volume
-
-
-def _is_report_awaited(view: StoreView, node_id: NodeId) -> bool:
-    node = view.node(node_id)
-    return node is not None and node.volume_report is VolumeReportState.AWAITED
 
 
 def _drop_unused_primaries(view: StoreView, volume: Volume, used_node_ids: Collection[NodeId]) -> Volume:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
 
 from swarm.model.states import NodeState
 from tests.plan.scheduler.world import World
@@ -56,18 +58,39 @@ def test_many_nodes_are_read_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     assert world.where(ids[0]) == "n00"
 
 
-def test_full_requirements_cache_does_not_discard_unfinished_pools(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarm.plan.scheduler.turn.NODES_PER_PLAN_MAX", 1)
+@given(
+    limits=st.tuples(st.integers(1, 5), st.sampled_from([1, 4096]), st.sampled_from([2, 1000])),
+    node_count=st.integers(2, 7),
+    services=st.lists(st.tuples(st.sampled_from([0.1, 0.2, 0.3, 98, 99]), st.sampled_from([1, 3])), max_size=5),
+)
+@example(limits=(1, 1, 1000), node_count=3, services=[(0.1, 3), (0.2, 1)])
+@example(limits=(1, 4096, 2), node_count=3, services=[(98, 1), (99, 1), (0.1, 3)])
+def test_planning_settles_with_any_limits(limits, node_count, services) -> None:
+    """The pool of the first group is finished, even if the other groups' pools overflow the caches."""
+    names = ("turn.NODES_PER_PLAN_MAX", "memory.CACHED_REQUIREMENTS_MAX", "memory.POOL_ENTRIES_MAX")
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in zip(names, limits, strict=True):
+            patch.setattr(f"swarm.plan.scheduler.{name}", value)
+        world = World()
+        world.nodes(node_count)
+        world.lead()
+        for number, (cpus, replicas) in enumerate(services):
+            world.service(f"s{number}", cpus=cpus, replicas=replicas)
+            world.tasks(f"s{number}", replicas)
+        for _ in range(300):
+            if world.keys:
+                world.step()
+    assert not world.keys
+    placed = [sum(world.spread(f"s{number}").values()) for number in range(len(services))]
+    assert placed == [replicas if cpus < 1 else 0 for cpus, replicas in services]
+
+
+def test_emptying_the_requirements_cache_also_frees_the_shared_pools(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.plan.scheduler.memory.CACHED_REQUIREMENTS_MAX", 1)
     world = World()
-    world.nodes(3)
-    world.lead()
-    for name, cpus, replicas in (("web", 0.1, 3), ("worker", 0.2, 1)):
-        world.service(name, cpus=cpus, replicas=replicas)
-        world.tasks(name, replicas)
-    for _ in range(50):
-        if world.keys:
-            world.step()
-    assert not world.keys
-    assert [sum(world.spread(name).values()) for name in ("web", "worker")] == [3, 1]
-    assert world.memory is not None and len(world.memory.needs) <= 1
+    world.nodes(1)
+    for number in range(2):
+        world.service(f"s{number}", constraints=(f"node.hostname==gone{number}",))
+        world.tasks(f"s{number}", 1)
+    world.run()
+    assert world.memory is not None and not world.memory.needs and not world.memory._pools
