@@ -175,6 +175,9 @@ def _reconcile_primaries(view: StoreView, volume: Volume, ids: IdGenerator) -> V
             if before.generation is None
             else _confirm_promotion(volume, before)
         )
+        if before.generation is None and primary.generation is not None and primary.promotion is None:
+            # The marker is newer than the store, so another node may have still newer data.
+            volume = evolve(volume, verification=volume.verification or RestoreVerification())
         followed = _advance_to_newest_generation(volume, primary)
         is_outdated |= followed != primary
         primary = _locate_primary(view, volume, followed)

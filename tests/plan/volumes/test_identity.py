@@ -288,11 +288,15 @@ def test_volume_created_after_the_backup_waits_for_reports_from_all_nodes():
     assert world.where() == ["w2"]
 
 
-def restore_before_the_first_start(newer_node_state):
+def restore_before_the_first_start(newer_node_state, has_reported):
     """Return a world that was restored to the moment before the volume's first task started on w1. The task still runs,
     and w1 reports it before its volumes. The volume has since failed over to w2, which does not report.
+
+    `has_reported` is whether w1 had ever reported its volumes when the backup was made.
     """
-    world = MarkerWorld("w1 w2")
+    world = MarkerWorld("w1 w2" if has_reported else "w2")
+    if not has_reported:
+        world.add_node("w1")
     world.silent.add("w1")
     world.start_on("w1")
     (task,) = world.store.tasks()
@@ -310,8 +314,9 @@ def restore_before_the_first_start(newer_node_state):
     return world
 
 
-def test_volume_that_a_restored_task_reveals_starts_no_task_before_all_reports():
-    world = restore_before_the_first_start(NodeState.READY)
+@pytest.mark.parametrize("has_reported", [True, False])
+def test_volume_first_recorded_from_a_restored_task_waits_for_all_reports(has_reported):
+    world = restore_before_the_first_start(NodeState.READY, has_reported)
     world.restart_task()
     assert world.where() == [] and "waiting for a report from w2" in world.problem()
     world.silent.clear()
@@ -319,12 +324,27 @@ def test_volume_that_a_restored_task_reveals_starts_no_task_before_all_reports()
     assert world.where() == ["w2"]
 
 
-def test_late_newer_data_of_a_volume_that_a_restored_task_reveals_is_a_conflict():
-    world = restore_before_the_first_start(NodeState.DOWN)
+@pytest.mark.parametrize("has_reported", [True, False])
+def test_late_newer_data_of_a_volume_first_recorded_from_a_restored_task_is_a_conflict(has_reported):
+    world = restore_before_the_first_start(NodeState.DOWN, has_reported)
     world.silent.clear()
     world.set_node("w2", state=NodeState.READY)
     world.pass_time(60)
     assert world.where() == ["w1"] and "diverged data on w1 and w2" in world.problem()
+
+
+def test_unmarked_volume_first_recorded_from_a_task_is_not_verified():
+    world = MarkerWorld("w1")
+    world.silent.add("w1")
+    world.start_on("w1")
+    (task,) = world.store.tasks()
+    world.put("w1", VolumeMarker(UNMARKED), is_empty=True)
+    world.report(task.id, TaskState.RUNNING)
+    world.run()
+    world.silent.clear()
+    world.pass_time(30)
+    world.restart_task()
+    assert world.where() == ["w1"] and world.marker("w1").generation.number == 1
 
 
 def test_restored_volume_waits_for_a_former_manager_that_held_a_replica():
