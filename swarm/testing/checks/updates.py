@@ -173,11 +173,12 @@ def _repeats_interrupted_step(store: Store, step: Task) -> bool:
     )
 
 
-def find_early_stop(store: Store, old_task: Task, step: Task) -> str:
+def find_early_stop(store: Store, old_task: Task, step: Task, pulled_image: str = "") -> str:
     """Return why the update had to keep `old_task` running when it created `step` to replace it, or "" if it did not.
 
     `old_task` is the task as it was before it was asked to stop. Only conditions that cannot change between the decision
-    and its commit are checked, so a dependency counts as unmet only if none of its tasks has ever met it.
+    and its commit are checked, so a dependency counts as unmet only if none of its tasks has ever met it. `pulled_image`
+    is the last image that was pulled for `old_task`, whose request a release may have replaced since.
     """
     spec, old_spec = store.spec_of(step), store.spec_of(old_task)
     if spec is None or old_spec is None or not old_task.is_up:
@@ -188,7 +189,8 @@ def find_early_stop(store: Store, old_task: Task, step: Task) -> str:
         request, result = old_task.prefetch, old_task.status.prefetch
         is_requested = request is not None and request.image == spec.task.runtime.image
         is_pulled = result is not None and result.state is PrefetchState.PULLED
-        if not is_requested or not (is_pulled or _is_leaving_full_node(store, old_task, step)):
+        is_answered = is_requested and (is_pulled or _is_leaving_full_node(store, old_task, step))
+        if not is_answered and pulled_image != spec.task.runtime.image:
             return f"{stopped} before its node had image {spec.task.runtime.image}"
     for needed in spec.after:
         other = store.get_service_by_name(needed.service)
@@ -246,6 +248,7 @@ class EarlyStopChecker:
     """The healthy task that the latest event asked to stop, as it was before."""
     _started_at: dict[tuple[TaskId, int], float] = field(factory=dict)
     """For each task and the term in which the store first showed it as running, the time of that on the leader's clock."""
+    _pulled_images: dict[TaskId, str] = field(factory=dict)
 
     def check_event(self, store: Store, event: Event, term: int = 0, now: float = -inf) -> str:
         """Return the violation that this event completes, or "" if there is none.
@@ -260,6 +263,9 @@ class EarlyStopChecker:
         if isinstance(before, Task):
             if after.is_up and not before.is_up:
                 self._started_at[after.id, term] = now
+            request, result = after.prefetch, after.status.prefetch
+            if request and result and (result.id, result.state) == (request.id, PrefetchState.PULLED):
+                self._pulled_images[after.id] = request.image
             self._stopped = before if before.is_up and not after.is_live else None
             return ""
         if stopped is None or after.origin is not TaskOrigin.UPDATE or stopped.service_id != after.service_id:
@@ -268,4 +274,4 @@ class EarlyStopChecker:
             return ""  # the task was still starting when the update decided to replace it
         # All tasks of a global service have slot 0, so the node tells them apart.
         is_successor = stopped.slot == after.slot and (after.slot != 0 or stopped.node_id == after.node_id)
-        return find_early_stop(store, stopped, after) if is_successor else ""
+        return find_early_stop(store, stopped, after, self._pulled_images.pop(stopped.id, "")) if is_successor else ""
