@@ -232,10 +232,12 @@ class SimulatedCluster:
         if _get_command(workload) == CRASH:
             return TaskScript(prepare_s=0.05, start_s=0.05, runs_s=0.1, exit_code=1)
         script = TaskScript(prepare_s=0.05, start_s=0.05, stop_s=self._stop_s)
-        if (found := _find_database(workload)) and (found[0] is SQLITE or _is_trial(workload)):
+        targets = [mount.target for mount in workload.spec.task.runtime.mounts]
+        # By default, a simulated server would use the database at the top of a mount that is above its directory.
+        has_parent_mount = any(self._target.startswith(f"{target}/") for target in targets)
+        if (found := _find_database(workload)) and (found[0] is SQLITE or _is_trial(workload) or has_parent_mount):
             script = evolve(script, database_content=_CONTENTS[found[0]], database_directory=found[1])
-            is_mounted = any(it.target == self._target for it in workload.spec.task.runtime.mounts)
-            return evolve(script, moves_database=found[1] != self._location or not is_mounted)
+            return evolve(script, moves_database=found[1] != self._location or self._target not in targets)
         return script
 
     def _connect_client(self, machine: SimMachine, task: SimulatedTask) -> None:
