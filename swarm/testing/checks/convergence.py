@@ -75,10 +75,13 @@ def _find_node_problem(node: Node) -> str:
     return ""
 
 
-def find_service_problem(store: Store, service: Service, excuses: Collection[WaitExemption] = ()) -> str:
+def find_service_problem(
+    store: Store, service: Service, excuses: Collection[WaitExemption] = (), *, allows_completed_surplus: bool = False
+) -> str:
     """Return why a service does not match its declared state yet, or "" if it does.
 
     For global services and global jobs, a paused node keeps its existing task but does not get a new one.
+    `allows_completed_surplus` accepts completed slots that have yet to be removed after the service was scaled down.
     """
     tasks = [task for task in store.tasks_of_service(service.id) if task.is_live]
     under_way = [task for task in tasks if task.status.state < TaskState.COMPLETE]
@@ -102,7 +105,8 @@ def find_service_problem(store: Store, service: Service, excuses: Collection[Wai
     completed = [task for task in newest if task.has_completed]
     if isinstance(service.spec.mode, Replicated):
         slots = {task.slot for task in (*tasks, *completed)}
-        if len(slots) != service.spec.mode.replicas:
+        required = {task.slot for task in tasks} if allows_completed_surplus else slots
+        if not len(required) <= service.spec.mode.replicas <= len(slots):
             return f"{summary} in {len(slots)} slots; expected {service.spec.mode.replicas} slots"
     elif (
         actual_nodes := ({task.node_id for task in tasks} | ({it.node_id for it in completed} & eligible_nodes))

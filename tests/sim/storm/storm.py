@@ -319,7 +319,8 @@ class Storm:
         """Check that a service that was reported as converged really has converged."""
         store = world.checkers.store
         service = store.service(id)
-        problem = "it is gone" if service is None else find_service_problem(store, service, world.checkers.excuses)
+        find_problem = partial(find_service_problem, excuses=world.checkers.excuses, allows_completed_surplus=True)
+        problem = "it is gone" if service is None else find_problem(store, service)
         if problem:
             world.checkers.fail(f"who waited for service {id} was told that it is done: {problem}")
 
