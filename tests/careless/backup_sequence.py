@@ -261,6 +261,7 @@ class BackupOperator:
     def _repair(self) -> None:
         """Stop the other cluster, correct the file, and run the stated remedies. Backups must then be healthy."""
         self._log("# repair")
+        had_rival = self._rival is not None
         self._remove_rival()
         if self._is_misplaced:
             self._mount_at(POSTGRES.directory)
@@ -269,6 +270,8 @@ class BackupOperator:
             if not self._ledger.is_informed(self._production.name):
                 self._step_check()
             output = self._back_up(self._production)
+            if had_rival:  # A later warning about its last writes would count as a false alarm.
+                self._run("backup-target", "scan", TARGET, PATIENCE)
             report = self._audit()
             is_informed = self._ledger.is_informed(self._production.name)
             if is_informed and not output.code and report.is_healthy and not report.complaints:
