@@ -38,7 +38,9 @@ RETRY_BLOCKED_GROUPS_KEY = "*"
 CONTINUE_PLANNING_KEY = "+"
 """The planner key that resumes the work of a plan that was cut short."""
 CACHED_REQUIREMENTS_MAX = 4096
-"""The maximum number of node requirements that an idle scheduler caches. A typical cluster has far fewer, each under 1 KiB."""
+"""The number of cached node requirements above which the scheduler empties the cache once it is idle. A typical cluster
+has far fewer, each under 1 KiB.
+"""
 
 # Plain ints, because enum lookups cost more than the comparisons, which run for every event in the cluster.
 _FAILED = int(TaskState.FAILED)
@@ -393,8 +395,9 @@ class SchedulerMemory:
         return need
 
     def trim_requirements(self) -> None:
-        """Drop the cached requirements and their shared pools if there are too many. This waits until no work remains,
-        so that a half-built pool is finished.
+        """Empty the cache of node requirements if it is too large, and drop the node pools that depend on it.
+
+        Do nothing while work remains, because a pool can take several plans to build.
         """
         if len(self.needs) > CACHED_REQUIREMENTS_MAX and not self.has_work:
             self.needs.clear()

@@ -29,7 +29,7 @@ from swarm.plan.scheduler.turn import PLACEMENTS_PER_PLAN_MAX, SchedulerRun, is_
 
 TASKS_LOADED_PER_PLAN_MAX = 5_000
 """The maximum number of pending tasks that a new leader loads in one plan, which takes about 4 ms."""
-# Enum lookups cost more than the comparisons, which run forevery task and every event.
+# Enum lookups cost more than the comparisons, which run for every task and every event.
 _TASK_KIND = Kind.TASK
 
 
@@ -134,7 +134,8 @@ def _schedule_pending_work(scheduler_run: SchedulerRun) -> None:
     services: set[str] = set()
     nodes_left = scheduler_run.nodes_left
     unplaced = place_singletons(scheduler_run, list(islice(memory.queue, scheduler_run.changes_left)))
-    scheduler_run.nodes_left = nodes_left  # or rebuilding evicted pools could starve the groups forever
+    # The fast path can spend the whole budget on pools that are evicted again, so the other tasks get their own.
+    scheduler_run.nodes_left = nodes_left
     for key in unplaced:
         if scheduler_run.changes_left <= 0:
             return

@@ -22,7 +22,9 @@ from swarm.plan.volumes.csi.node_affinity import find_preassigned_obstacle
 PLACEMENTS_PER_PLAN_MAX = 1000
 """The maximum number of changes per plan. They take about 5 ms to compute and as long again to apply."""
 NODES_PER_PLAN_MAX = 4000
-"""The maximum number of nodes that one plan loads or filters, which takes about 8 ms. Singletons may filter as many again."""
+"""The maximum number of nodes that one plan loads or filters, which takes about 8 ms. The fast path for
+services with one task (`singletons.py`) has a separate budget of this size.
+"""
 
 ASSIGNED_MESSAGE = "assigned to a node"
 CONFIRMED_MESSAGE = "confirmed on its node"
