@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import subprocess
 from collections.abc import Sequence
 from enum import Enum
@@ -11,12 +12,16 @@ from pathlib import Path
 
 from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateLimitError
 from swarm.model.text.templates.evaluator import Evaluator
+from swarm.model.text.templates.functions import FUNCTIONS
 from swarm.model.text.templates.parser import parse_template
 from swarm.model.text.templates.values import decode_text, encode_text
 from tests.templates.generator import TABLES, VALUES
 
 ANSWERS_PATH = Path(__file__).parents[1] / "testdata" / "go_templates.jsonl"
 """Go's answers. Each line is `[template, output]`, and the output is null if Go fails."""
+
+_FIELD_OF_FUNCTION = re.compile(rf"(?<![\w.$])({'|'.join([*FUNCTIONS, *TABLES])})\.\w")
+"""Go reads `join.Name` as a field of the function's result, and fails only when it runs. swarm reports a missing space."""
 
 
 class Outcome(Enum):
@@ -37,6 +42,7 @@ def compare_with_answer(text: str, answer: str | None) -> tuple[Outcome, str]:
         if answer is None:
             return Outcome.BOTH_FAIL, str(error)
         is_refused = isinstance(error, TemplateLimitError) or "not supported" in error.redact()
+        is_refused |= "separated by spaces" in error.redact() and bool(_FIELD_OF_FUNCTION.search(text))
         return Outcome.REFUSED if is_refused else Outcome.DIFFERENT, str(error)
     if answer is None and template.dialect.mistake is not None:
         return Outcome.TOLERATED, output

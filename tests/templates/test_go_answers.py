@@ -63,6 +63,11 @@ def test_examples_agree_with_go_exactly() -> None:
         assert compare_with_answer(text, ANSWERS[text])[0] in (Outcome.SAME_OUTPUT, Outcome.BOTH_FAIL), text
 
 
+def test_a_missing_space_is_a_known_difference_only_after_a_function() -> None:
+    assert compare_with_answer("{{if 0}}{{join.Service.Name}}{{end}}", "")[0] is Outcome.REFUSED
+    assert compare_with_answer('{{if 0}}{{print "a".Service.Name}}{{end}}', "")[0] is Outcome.DIFFERENT
+
+
 def test_no_template_can_change_the_text_before_its_first_placeholder() -> None:
     """The check that a deployer owns a volume relies on this."""
     for text in ANSWERS:
