@@ -90,7 +90,8 @@ def _has_newer_root(world: World, node: SimNode) -> bool:
         verify_chain(renewer._credentials.certificate_pem, cluster.trusted_roots, node.machine.clock.now())
     except CertificateError:
         return True
-    return not any(root in renewer._credentials.root_pem for root in _split_pem(cluster.trusted_roots))
+    # Trusting the root of a rotation in progress is not enough: another rotation may replace it before the node connects.
+    return not any(root in renewer._credentials.root_pem for root in _split_pem(cluster.root_certificate))
 
 
 def _split_pem(pem: bytes) -> list[bytes]:
