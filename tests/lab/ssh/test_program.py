@@ -50,6 +50,7 @@ INSTALL_BY_HAND = {
 PAIRS = [
     pytest.param(*pair, marks=() if pair == ("deb", "own") else pytest.mark.soak)
     for pair in itertools.product((*INSTALL_BY_HAND, "setup-deb", "setup-wheel"), ("own", "deb", "archive"))
+    if pair != ("setup-deb", "deb")  # the client does not replace a file that it has installed with the same one
 ]
 INSTALL_WITH_OLD_PYTHON = f"""
 mkdir /opt/old; tar -xzf /mnt/shared/released.tar.gz -C /opt/old; cd /opt/old/swarm; rm pyvenv.cfg
