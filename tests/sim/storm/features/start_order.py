@@ -95,6 +95,8 @@ class StartOrder(Feature):
         return running >= (1 if needed.condition is StartCondition.STARTED else max(1, wanted))
 
     def _has_completed(self, job: Service) -> bool:
+        if any(run.number == job.job_iteration + 1 and run.is_timed_out for run in job.runs):
+            return False  # even if its last task exited with code 0 while it was being stopped
         tasks = [task for task in self.store.tasks_of_service(job.id) if task.job_iteration == job.job_iteration]
         done = [task for task in tasks if task.status.state is TaskState.COMPLETE]
         if isinstance(job.spec.mode, ReplicatedJob):
