@@ -167,6 +167,7 @@ class Storm:
         disaster = world.entropy.integer(1, 6)
         if self.story.restores_backup:
             disaster = 1
+        self.story.restores_backup = disaster == 1
         if disaster > 2:
             await self._storm(world, self.minutes)
         else:
