@@ -363,7 +363,7 @@ def install_wrapper(rig: Rig, monkeypatch: pytest.MonkeyPatch, script: str) -> t
     real, wrapper = find_tool("haproxy"), rig.state_dir / "haproxy"
     original = re.findall(r"=> (\S+/libssl\S+)", subprocess.check_output(["ldd", real], text=True))[0]
     copy = Path(shutil.copy(original, rig.state_dir))
-    script = script.format(haproxy=f'LD_LIBRARY_PATH={rig.state_dir} {real} "$@"', original=original, copy=copy)
+    script = script.format(haproxy=f'LD_PRELOAD={copy} {real} "$@"', original=original, copy=copy)
     wrapper.write_text(f"#!/bin/sh\nPATH=/usr/bin:/bin\n{script}\n")
     wrapper.chmod(0o755)
     monkeypatch.setenv("PATH", f"{rig.state_dir}:{os.environ['PATH']}")
