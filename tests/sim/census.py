@@ -37,7 +37,7 @@ def take_census(world: World) -> Counter[str]:
         owner, value = pending.popleft()
         if id(value) not in seen:
             seen[id(value)] = value
-            if isinstance(value, _COLLECTIONS):
+            if isinstance(value, _COLLECTIONS) and not hasattr(value, "_fields"):  # a named tuple is one record
                 counts[owner] += len(value)
             pending.extend(_list_references(owner, value))
     return counts

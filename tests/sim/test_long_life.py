@@ -14,6 +14,7 @@ from swarm.actors.agent.leases import LeaseKeeper
 from swarm.actors.certificates import issuer
 from swarm.actors.control.logs import failures
 from swarm.actors.identity.user_login import build_login
+from swarm.actors.manager import wakeups
 from swarm.ca.certificates import create_csr, parse_validity, verify_chain
 from swarm.ca.credentials import Credentials
 from swarm.executors.base import Workload
@@ -60,6 +61,7 @@ def shrink_histories(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lower the limits of bounded histories, so that they are full within the first third of a story."""
     monkeypatch.setattr(versioned_table, "TOMBSTONES_MAX", 2)
     monkeypatch.setattr(node_set, "CHANGE_LOG_ENTRIES_MIN", 4)
+    monkeypatch.setattr(wakeups, "STALE_HEAP_ENTRIES_MARGIN", 2)
     monkeypatch.setattr(failures, "EXPIRY_INTERVAL_S", 10.0)
 
 
